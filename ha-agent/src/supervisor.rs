@@ -5,6 +5,14 @@
 //! | [`node`] | what happens once for all stores: jobs, etcd sessions, fencing, client networks |
 //! | [`store`] | recovery, failback and draining, for either engine |
 //! | [`etcd`], [`quorum`] | when a store starts and steps down |
+//!
+//! Jobs that can block run in the [`Host`], and their results arrive as an [`Input`]. The
+//! supervisor must never block: it renews the leases of all stores, and the host kills the
+//! containers of a store whose deadline passes.
+//!
+//! A store that is active here under the agent's control must stay supervised, because nothing else
+//! would stop it when a peer takes over. [`Supervisor::remove`] therefore refuses a store that has
+//! containers and is active in automatic mode.
 
 mod engine;
 mod etcd;
@@ -26,8 +34,8 @@ use crate::host::{
     ClientId, Host, Input, Job, JobResult, Name, Output, PowerAction, StoreJob, StoreSetup,
 };
 use mode_change::ModeChange;
-use node::{Context, NodeState, TICK, next_multiple};
-use reader::Reader;
+use node::{Context, MAX_READING_INTERVAL, NodeState, next_multiple};
+use reader::DrbdReader;
 use store::Store;
 
 /// How long a stopping agent waits for its last notes to reach etcd.
@@ -36,9 +44,10 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Supervisor {
     node: NodeState,
     stores: BTreeMap<Name, Store>,
-    reader: Reader,
+    reader: DrbdReader,
     mode_change: Option<ModeChange>,
-    exit_at: Option<Duration>,
+    /// When a stopping agent exits even if its last notes have not reached etcd.
+    flush_deadline: Option<Duration>,
     stopped: bool,
 }
 
@@ -47,14 +56,15 @@ impl Supervisor {
         Supervisor {
             node: NodeState::new(node),
             stores: BTreeMap::new(),
-            reader: Reader::default(),
+            reader: DrbdReader::default(),
             mode_change: None,
-            exit_at: None,
+            flush_deadline: None,
             stopped: false,
         }
     }
 
-    /// Adds a store, or changes its settings. Returns `false` if the change needs a restart.
+    /// Adds a store, or changes its settings. Returns `false` if the change needs a restart of the
+    /// agent.
     pub(crate) fn configure(&mut self, host: &mut dyn Host, setup: StoreSetup) -> bool {
         let cx = &mut Context::new(host, &mut self.node);
         let name = Name::from(setup.resource.name.as_str());
@@ -66,11 +76,12 @@ impl Supervisor {
                 true
             }
         };
-        self.select_networks();
+        self.select_probed_networks();
         applied
     }
 
-    /// Stops managing a store. Returns `false` if its service here depends on the agent.
+    /// Stops managing a store. Returns `false`, and keeps the store, if an operation is running or
+    /// the store's service on this node depends on the agent.
     pub(crate) fn remove(&mut self, host: &mut dyn Host, name: &str) -> bool {
         let cx = &mut Context::new(host, &mut self.node);
         if self
@@ -81,11 +92,11 @@ impl Supervisor {
             return false;
         }
         self.stores.remove(name);
-        self.select_networks();
+        self.select_probed_networks();
         true
     }
 
-    fn select_networks(&mut self) {
+    fn select_probed_networks(&mut self) {
         let used = self
             .stores
             .values()
@@ -98,7 +109,7 @@ impl Supervisor {
         self.stopped
     }
 
-    /// Takes in an input. Call [`Supervisor::step`] after each batch of them.
+    /// Applies one input. Call [`Supervisor::step`] after each batch of inputs.
     pub(crate) fn handle(&mut self, host: &mut dyn Host, input: Input) {
         let now = host.now();
         match input {
@@ -120,7 +131,9 @@ impl Supervisor {
                 self.deliver_etcd_events(host);
             }
             Input::EtcdCapacity(session, warning) => self.node.set_etcd_capacity(session, warning),
-            Input::DrbdChanged(name) => self.with_store(&name, |s| s.service.schedule.reread()),
+            Input::DrbdChanged(name) => {
+                self.with_store(&name, |s| s.service.schedule.request_reading())
+            }
             Input::ContainerExited(name) => self.with_store(&name, Store::container_exited),
             Input::Links(name, links) => {
                 self.with_store(&name, |s| s.service.use_links(links));
@@ -133,18 +146,18 @@ impl Supervisor {
             Input::HeartbeatLost(address) => {
                 let cx = &mut Context::new(host, &mut self.node);
                 for store in self.stores.values_mut() {
-                    store.service.suspect(cx, address);
+                    store.service.handle_missed_heartbeat(cx, address);
                 }
             }
             Input::Request(client, request) => {
-                if let Err(error) = self.request(host, client, request) {
+                if let Err(error) = self.handle_request(host, client, request) {
                     host.respond(client, AgentResponse::Error { error });
                 }
             }
             Input::Stop(reason) => {
-                self.node.stopping = Some(reason);
+                self.node.stop_reason = Some(reason);
                 for store in self.stores.values_mut() {
-                    store.service.schedule.reread();
+                    store.service.schedule.request_reading();
                 }
             }
         }
@@ -158,9 +171,9 @@ impl Supervisor {
             self.job_ended(host, job, Err(failure));
         }
         if std::mem::take(&mut self.node.networks_changed) {
-            self.select_networks();
+            self.select_probed_networks();
         }
-        for name in self.node.start_slots.next_in_line(now) {
+        for name in self.node.start_slots.dequeue_for_free_slots(now) {
             self.with_store(&name, |store| store.service.schedule.wake());
         }
         let cx = &mut Context::new(host, &mut self.node);
@@ -170,13 +183,16 @@ impl Supervisor {
         if self.deliver_etcd_events(host) {
             next = now;
         }
-        self.check_stopped(now);
+        self.update_stopped(now);
         let sessions = self
             .node
             .sessions
             .values()
             .map(|session| session.next_poll());
-        sessions.fold(next.min(next_multiple(now, TICK)), Duration::min)
+        sessions.fold(
+            next.min(next_multiple(now, MAX_READING_INTERVAL)),
+            Duration::min,
+        )
     }
 
     fn with_store(&mut self, name: &str, change: impl FnOnce(&mut Store)) {
@@ -188,22 +204,22 @@ impl Supervisor {
     fn job_ended(&mut self, host: &mut dyn Host, job: Job, result: JobResult) {
         let cx = &mut Context::new(host, &mut self.node);
         match job {
-            Job::Read { .. } => self.reader.finish(cx, &mut self.stores, result),
+            Job::Read { .. } => self.reader.read_job_ended(cx, &mut self.stores, result),
             Job::ProbeNetwork(network) => {
-                if cx.node.networks.finish(cx.now, &network, result) {
+                if cx.node.networks.probe_ended(cx.now, &network, result) {
                     self.stores
                         .values_mut()
                         .for_each(|store| store.service.schedule.wake());
                 }
             }
             Job::Power { node, action, .. } => {
-                let connected = cx.node.connected.contains(&node);
+                let connected = cx.node.connected_peers.contains(&node);
                 let waiting = cx
                     .node
                     .fencing
-                    .finish(cx.now, &node, action, connected, &result);
-                let proved = matches!(result, Ok(Output::Fenced(_)));
-                for (name, revision) in waiting.into_iter().filter(|_| proved) {
+                    .power_job_ended(cx.now, &node, action, connected, &result);
+                let is_confirmed_off = matches!(result, Ok(Output::Fenced(_)));
+                for (name, revision) in waiting.into_iter().filter(|_| is_confirmed_off) {
                     self.with_store(&name, |store| store.peer_fenced(&node, revision));
                 }
                 if action == PowerAction::On && result.is_ok() {
@@ -214,8 +230,9 @@ impl Supervisor {
                             .switched_on(&node, host.wall_clock());
                     }
                 }
-                // Stores that noticed the failure meanwhile use the same confirmation.
-                for store in self.stores.values_mut().filter(|_| proved) {
+                // Stores that noticed the peer's failure while this job ran use the same
+                // confirmation.
+                for store in self.stores.values_mut().filter(|_| is_confirmed_off) {
                     store.service.schedule.wake();
                 }
             }
@@ -227,23 +244,24 @@ impl Supervisor {
         }
     }
 
-    /// Returns whether there were any.
+    /// Passes the pending events of all etcd sessions to their stores. Returns whether there was an
+    /// event.
     fn deliver_etcd_events(&mut self, host: &mut dyn Host) -> bool {
         let cx = &mut Context::new(host, &mut self.node);
-        let mut any = false;
+        let mut delivered_any = false;
         while let Some(event) = cx.node.sessions.values_mut().find_map(|s| s.next_event()) {
-            any = true;
+            delivered_any = true;
             if let Some(change) = &mut self.mode_change {
-                change.observe(&event);
+                change.handle_etcd_event(&event);
             }
             if let Some(store) = self.stores.get_mut(&event.resource) {
-                store.etcd_event(cx, event);
+                store.handle_etcd_event(cx, event);
             }
         }
-        any
+        delivered_any
     }
 
-    fn request(
+    fn handle_request(
         &mut self,
         host: &mut dyn Host,
         client: ClientId,
@@ -258,7 +276,7 @@ impl Supervisor {
                 let store = self.stores.get_mut(resource.as_str());
                 let store =
                     store.ok_or_else(|| format!("failover-agent does not manage {resource}"))?;
-                return store.request(cx, client, &request);
+                return store.handle_request(cx, client, &request);
             }
             AgentRequest::Disarm { mode, reason, on } => Some(Disarmed::new(*mode, reason, on)),
             AgentRequest::Arm => None,
@@ -268,19 +286,19 @@ impl Supervisor {
             return Err("another `failover arm` or `failover disarm` is in progress".into());
         }
         let stores = self.stores.iter();
-        let stores = stores.filter_map(|(name, store)| Some((name.clone(), store.session()?)));
+        let stores = stores.filter_map(|(name, store)| Some((name.clone(), store.etcd_session()?)));
         self.mode_change = Some(ModeChange::begin(cx, client, disarmed.as_ref(), stores));
         Ok(())
     }
 
-    fn check_stopped(&mut self, now: Duration) {
-        if self.node.stopping.is_none()
+    fn update_stopped(&mut self, now: Duration) {
+        if self.node.stop_reason.is_none()
             || self.stopped
             || !self.stores.values().all(Store::may_exit)
         {
             return;
         }
-        self.stopped = now >= *self.exit_at.get_or_insert(now + FLUSH_TIMEOUT)
+        self.stopped = now >= *self.flush_deadline.get_or_insert(now + FLUSH_TIMEOUT)
             || self
                 .node
                 .sessions

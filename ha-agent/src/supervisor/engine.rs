@@ -1,4 +1,7 @@
-//! What differs between arbitration by etcd and by DRBD quorum.
+//! The interface between a store and its engine, which arbitrates by etcd or by DRBD quorum.
+//!
+//! Every move must get its target from [`Engine::choose_target`]. That method accepts only a peer
+//! whose replica is up to date, because any other peer may lack acknowledged writes.
 
 use std::time::Duration;
 
@@ -6,30 +9,37 @@ use ha_arbiter::Revision;
 use ha_arbiter::etcd::Event;
 use ha_failover::agent::AgentRequest;
 
-use super::node::{Asker, Context};
-use super::service::{Cause, CauseKind, Ended, Service};
+use super::node::{Context, EtcdRequester};
+use super::service::{Cause, CauseKind, EndedOperation, Service};
 use crate::host::{ClientId, EngineSetup, JobResult, StopReason, StoreJob, StoreReading};
 
 pub(super) trait Engine {
-    /// Decides by a reading that began `age` ago.
+    /// Decides whether the store starts, keeps running or steps down, from a reading of DRBD that
+    /// began `reading_age` ago.
     fn reconcile(
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
         reading: &StoreReading,
-        age: Duration,
+        reading_age: Duration,
     );
 
     /// Keeps an active store running, or steps down, while DRBD cannot be read.
     fn reconcile_without_reading(&mut self, service: &mut Service, cx: &mut Context<'_>);
 
-    /// The resource is not configured in the kernel.
+    /// Replaces [`Engine::reconcile`] while the DRBD resource is not configured in the kernel.
     fn reconcile_down(&mut self, service: &mut Service, cx: &mut Context<'_>);
 
-    /// Ends each step: completes the status, and informs the peers.
-    fn report(&mut self, _service: &mut Service, _cx: &mut Context<'_>) {}
+    /// Runs at the end of each step, to update the deadlines and the status and to inform the
+    /// peers.
+    fn finish_step(&mut self, _service: &mut Service, _cx: &mut Context<'_>) {}
 
-    fn operation_ended(&mut self, service: &mut Service, cx: &mut Context<'_>, ended: Ended);
+    fn operation_ended(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        ended: EndedOperation,
+    );
 
     fn job_ended(
         &mut self,
@@ -39,8 +49,9 @@ pub(super) trait Engine {
         result: JobResult,
     );
 
-    /// Answers the client now or later, unless it fails.
-    fn request(
+    /// Handles a request from the agent's socket. On `Ok` the engine answers the client, now or
+    /// later. On `Err` the caller sends the error.
+    fn handle_request(
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
@@ -51,44 +62,58 @@ pub(super) trait Engine {
     /// Whether the store is fully started here, can write, and is not about to move.
     fn is_settled(&self) -> bool;
 
-    /// Why a move for this cause must not go to `peer`.
-    fn objection(&self, service: &Service, peer: &str, cause: CauseKind) -> Option<String>;
+    /// Why a move for `cause` must not go to `peer`, or `None` if the engine has no objection.
+    fn objection_to_target(
+        &self,
+        service: &Service,
+        peer: &str,
+        cause: CauseKind,
+    ) -> Option<String>;
 
     /// Begins a switchover. If it fails, the engine calls [`Service::switchover_failed`].
     fn switch_over(&mut self, service: &mut Service, cx: &mut Context<'_>, to: &str, cause: Cause);
 
-    /// Leaves the store to `to` once it has been stopped by force.
+    /// Prepares to leave the store to the peer `to`, while the caller stops the store by force.
     fn yield_to(&mut self, service: &mut Service, cx: &mut Context<'_>, to: &str, cause: Cause);
 
     /// Forgets on which nodes containers have exhausted their restarts.
     fn clear_failed_nodes(&mut self, service: &mut Service, cx: &mut Context<'_>);
 
-    /// Moves the store away because the agent stops. Is called until it returns `true`.
+    /// Moves the store away because the agent stops. Each step calls this method until it returns
+    /// `true`.
     fn drain(&mut self, service: &mut Service, cx: &mut Context<'_>, reason: StopReason) -> bool;
 
-    /// Applies changed settings, unless they need a restart.
+    /// Applies changed settings. Returns `false` if they need a restart of the agent.
     fn reload(&mut self, setup: &EngineSetup) -> bool;
 
+    /// Whether the next reading must include the store's ledger, mount and lock.
     fn needs_local_state(&self, _service: &Service, _now: Duration) -> bool {
         false
     }
 
-    fn session(&self) -> Option<usize> {
+    /// The index of the store's etcd session, or `None` with DRBD quorum.
+    fn etcd_session(&self) -> Option<usize> {
         None
     }
 
-    fn etcd_event(&mut self, _service: &mut Service, _cx: &mut Context<'_>, _event: Event<Asker>) {}
+    fn handle_etcd_event(
+        &mut self,
+        _service: &mut Service,
+        _cx: &mut Context<'_>,
+        _event: Event<EtcdRequester>,
+    ) {
+    }
 
-    /// `peer` was confirmed off after the record had been read in this revision.
+    /// Reports that `peer` was confirmed off after the store had read its record at `revision`.
     fn peer_fenced(&mut self, _service: &mut Service, _peer: &str, _revision: Revision) {}
 
     /// Whether an agent with the same placement runs on `peer`; `None` if this engine cannot tell.
-    fn peer_runs(&self, _service: &Service, _cx: &Context<'_>, _peer: &str) -> Option<bool> {
+    fn peer_agent_runs(&self, _service: &Service, _cx: &Context<'_>, _peer: &str) -> Option<bool> {
         None
     }
 
     /// Chooses the target of a move: `to`, or the most preferred peer that can take over.
-    fn target(
+    fn choose_target(
         &self,
         service: &Service,
         to: Option<&str>,
@@ -112,13 +137,13 @@ pub(super) trait Engine {
             };
             let stalls = || {
                 service
-                    .stall
+                    .stalling_peer
                     .as_ref()
                     .is_some_and(|(stalling, _)| stalling == peer)
                     .then(|| "it does not acknowledge writes".to_owned())
             };
             match self
-                .objection(service, peer, cause)
+                .objection_to_target(service, peer, cause)
                 .or_else(behind)
                 .or_else(stalls)
             {

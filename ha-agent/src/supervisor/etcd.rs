@@ -1,4 +1,14 @@
-//! The etcd engine: drives [`ha_arbiter::Agent`] for one store.
+//! The etcd engine: drives [`ha_arbiter::Agent`], the state machine, for one store. The numbered
+//! rules are those in the README of `ha-arbiter`.
+//!
+//! While a record exists, only the arbiter decides that this node promotes, starts the store or
+//! resumes I/O: through the state machine, or through [`ha_arbiter::Helper`] for DRBD's fence-peer
+//! handler. The model check covers those decisions alone, so a shortcut here could let two nodes
+//! acknowledge writes. The engine may always delay such an action, or step down.
+//!
+//! The state machine trusts that every node in the view's `clean` set has all acknowledged writes.
+//! [`EtcdEngine::restrict_view`] must therefore run on the view of each reading before the state
+//! machine sees it. Otherwise a stale replica could be recorded as current, or become active.
 
 mod actions;
 mod client_lease;
@@ -25,13 +35,13 @@ use ha_failover::facts::Drbd;
 use tracing::{info, warn};
 
 use super::engine::Engine;
-use super::node::{Asker, Context};
-use super::service::{Cause, CauseKind, Ended, Service};
+use super::node::{Context, EtcdRequester};
+use super::service::{Cause, CauseKind, EndedOperation, Service};
 use crate::host::{
     ClientId, EngineSetup, FailureKind, JobResult, Operation, StopReason, StoreJob, StoreReading,
 };
 pub(super) use state::EtcdEngine;
-use state::{Evidence, Phase, Switchover, Urgency};
+use state::{OffEvidence, ServicePhase, StopUrgency, Switchover};
 
 impl Engine for EtcdEngine {
     fn reconcile(
@@ -39,19 +49,19 @@ impl Engine for EtcdEngine {
         service: &mut Service,
         cx: &mut Context<'_>,
         reading: &StoreReading,
-        age: Duration,
+        reading_age: Duration,
     ) {
         let drbd = &*reading.drbd;
         self.read_notes(service, cx);
-        self.follow_deletion(service);
-        self.follow_kernel(cx.now, drbd, age);
+        self.handle_record_deletion(service);
+        self.update_timing_from_kernel(cx.now, drbd, reading_age);
         self.check_premises(service, cx, drbd);
-        premises::follow_disk(service, cx, drbd);
+        premises::update_disk_marker(service, cx, drbd);
         if service.is_idle() {
-            self.follow_service(service, cx);
+            self.sync_phase_with_role(service, cx);
         }
-        let serving = self.phase != Phase::Stopped;
-        self.view = view::view(
+        let serving = self.phase != ServicePhase::Stopped;
+        self.view = view::arbiter_view(
             drbd,
             &self.setup.members,
             self.setup.me,
@@ -59,14 +69,14 @@ impl Engine for EtcdEngine {
             reading.counts.losses,
         );
         self.restrict_view(service, drbd);
-        self.outdated = self.outdated_peers(drbd, cx.now);
-        self.follow_loss(service, cx);
-        let here = service.primary
+        self.outdated_nodes = self.outdated_peers(drbd, cx.now);
+        self.handle_lost_peer(service, cx);
+        let is_active_here = service.primary
             && !service.is_evicting()
-            && (self.phase == Phase::Running || self.machine.is_none());
+            && (self.phase == ServicePhase::Running || self.state_machine.is_none());
         service.set_active_node(
             cx.now,
-            if here {
+            if is_active_here {
                 Some(cx.me())
             } else {
                 drbd.primary_peer()
@@ -78,67 +88,70 @@ impl Engine for EtcdEngine {
         if self.in_manual_mode() && service.is_idle() {
             return self.stay_manual(service, cx);
         }
-        // The record is gone, but the refused connection shows that the peer has taken over. No write here was acknowledged
-        // since the link failed.
-        if self.machine.is_none() && self.is_isolated && drbd.given_up() {
+        // The record was deleted, but DRBD has given the connection up, which shows that the peer
+        // has become Primary. This node has acknowledged no write since the link failed, so a
+        // forced stop loses nothing.
+        if self.state_machine.is_none() && self.is_isolated && drbd.given_up() {
             return service.step_down(cx, "the peer has taken over", true, None);
         }
-        // A damaged owner ends each connection at once, and each would restart its wait for the peer's lease.
+        // An owner whose replica is damaged ends each connection at once, and each connection would
+        // restart its wait for the peer's lease. After a failed attempt to bring DRBD up, the owner
+        // therefore does not reconnect for two leases.
         let lease = self
-            .seen()
+            .seen_record()
             .filter(|seen| seen.record.owner == self.setup.me)
             .map(|seen| seen.record.lease);
         let awaits_lease = !service.primary
             && (service.up_failed_at.zip(lease)).is_some_and(|(at, lease)| cx.now < at + 2 * lease);
-        // DRBD gives a connection up when both ends were Primary.
+        // DRBD stops connecting when both ends were Primary, so the agent must reconnect it.
         if drbd.given_up()
             && !awaits_lease
-            && self.urgency == Urgency::None
-            && !self.resuming
+            && self.stop_urgency == StopUrgency::None
+            && !self.resuming_io
             && !(service.primary && drbd.fails_all_io())
         {
             service.bring_up(cx);
         }
-        if self.machine.is_none() {
+        if self.state_machine.is_none() {
             if let Some(local) = &reading.local {
                 self.claimed = local.claimed && local.command.is_none();
             }
-            self.find_record(service, cx, drbd);
+            self.find_or_create_record(service, cx, drbd);
         } else {
             self.advance_switchover(service, cx);
-            self.leave_without_etcd(service, cx);
+            self.step_down_if_cut_off(service, cx);
             self.remind_sync_source(service, cx, drbd);
         }
         if !service.primary && self.must_stand_aside(service, cx) {
-            self.observe(service, cx);
+            self.read_record_when_due(service, cx);
         } else {
             self.stands_aside = false;
-            self.believe_owner();
+            self.accept_step_down_note();
             self.decide(service, cx);
         }
         if !self.view.primaries.is_empty() {
             self.evidence = None;
         }
-        if self.phase == Phase::Failed && !service.escalated {
+        if self.phase == ServicePhase::Failed && !service.escalated {
             service.step_down(cx, "the start failed", drbd.cannot_write(), None);
         }
     }
 
     fn reconcile_without_reading(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         self.read_notes(service, cx);
-        self.follow_deletion(service);
+        self.handle_record_deletion(service);
         if cx
             .host
             .announced(&service.name)
             .is_some_and(|events| events.disk_lost && events.current_peers > 0)
         {
-            service.mark_disk(cx, true);
+            service.set_disk_marker(cx, true);
         }
         if service.is_evicting() && service.primary {
             return self.stay_evicted(service, cx);
         }
-        if self.machine.is_none() {
-            return self.observe(service, cx);
+        if self.state_machine.is_none() {
+            return self.read_record_when_due(service, cx);
         }
         #[cfg(test)]
         if crate::sim::regression::Regression::RenewalNeedsReading.is_active() {
@@ -150,77 +163,83 @@ impl Engine for EtcdEngine {
     fn reconcile_down(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         self.read_notes(service, cx);
         self.view = ha_arbiter::Drbd::default();
-        self.follow_deletion(service);
+        self.handle_record_deletion(service);
         if service.is_idle() {
-            self.follow_service(service, cx);
+            self.sync_phase_with_role(service, cx);
         }
         service.report_down(cx, self.in_manual_mode());
-        self.observe(service, cx);
+        self.read_record_when_due(service, cx);
     }
 
-    fn report(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+    fn finish_step(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         self.set_deadlines(service, cx.now);
-        self.release_handlers(service, cx);
+        self.start_waiting_handlers(service, cx);
         self.answer_handlers(cx);
-        self.announce(service, cx);
+        self.publish_member_status(service, cx);
         self.recover_failed_peer(service, cx);
         let status = &mut service.status;
         status.engine_warning = cx
             .node
-            .etcd_capacity
+            .etcd_capacity_warnings
             .get(&self.setup.session)
             .cloned()
             .flatten();
-        status.decides = self.machine.is_some() || (status.decides && self.entering_manual);
+        status.decides = self.state_machine.is_some() || (status.decides && self.entering_manual);
         let machine = self
-            .machine
+            .state_machine
             .as_ref()
-            .filter(|_| self.phase != Phase::Stopped);
+            .filter(|_| self.phase != ServicePhase::Stopped);
         status.lease_left_s = machine.map(|m| m.until().saturating_sub(cx.now).as_secs());
         status.fencing_failed = service
             .peers
             .iter()
-            .find_map(|peer| cx.node.fencing.failure(peer))
+            .find_map(|peer| cx.node.fencing.fence_failure(peer))
             .cloned();
     }
 
-    fn operation_ended(&mut self, service: &mut Service, cx: &mut Context<'_>, ended: Ended) {
+    fn operation_ended(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        ended: EndedOperation,
+    ) {
         match (ended.operation, ended.result) {
             (Operation::Promote, Ok(_)) => info!(resource = %service.name, "promoted to Primary"),
             (Operation::Promote, Err(_)) => service.retry_later(cx.now),
             (Operation::Start { .. }, Ok(_)) => {
-                (self.phase, self.peer_fault, self.evidence) = (Phase::Running, None, None)
+                (self.phase, self.peer_fault, self.evidence) = (ServicePhase::Running, None, None)
             }
             (Operation::Start { .. }, Err(failure)) => {
-                service.keeps_failing(cx.now, &failure.why);
+                service.note_start_or_stop_failure(cx.now, &failure.why);
                 if failure.kind == FailureKind::NotBegun {
-                    self.phase = Phase::Stopped;
+                    self.phase = ServicePhase::Stopped;
                     return service.retry_later(cx.now);
                 }
-                self.phase = Phase::Failed;
+                self.phase = ServicePhase::Failed;
                 if !ended.cancelled {
                     service.start_failed(cx.now, failure.why);
                 }
             }
-            (Operation::Stop | Operation::ForceStop, Ok(_)) => self.stopped(service),
+            (Operation::Stop | Operation::ForceStop, Ok(_)) => self.note_service_stopped(service),
             (Operation::Stop | Operation::ForceStop, Err(failure)) => {
                 service.retry_later(cx.now);
-                if self.urgency == Urgency::ByDeadline {
+                if self.stop_urgency == StopUrgency::ByDeadline {
                     service.retry_soon(cx.now);
                 }
                 if service.is_evicting() {
                     return;
                 }
-                if self.urgency != Urgency::None {
-                    self.urgency = Urgency::Now;
-                    service.keeps_failing(cx.now, &failure.why);
+                if self.stop_urgency != StopUrgency::None {
+                    self.stop_urgency = StopUrgency::Now;
+                    service.note_start_or_stop_failure(cx.now, &failure.why);
                 } else if self.moving_to().is_some() {
-                    self.switchover_not_stopped(service, cx, &failure);
+                    self.switchover_stop_failed(service, cx, &failure);
                 } else {
-                    service.keeps_failing(cx.now, &failure.why);
-                    // What cannot be stopped is started again, as soon as that is allowed.
-                    if service.flap_guard.why(cx.now).is_none() && !service.escalated {
-                        self.reset(service);
+                    service.note_start_or_stop_failure(cx.now, &failure.why);
+                    // A store that cannot be stopped is started again, unless the flap guard or the
+                    // recovery ladder forbids that.
+                    if service.flap_guard.pause_reason(cx.now).is_none() && !service.escalated {
+                        self.restart_state_machine(service);
                     }
                 }
             }
@@ -244,30 +263,30 @@ impl Engine for EtcdEngine {
                     }
                     Err(failure) => warn!(%resource, "cannot resume I/O: {}", failure.why),
                 }
-                self.resuming = false;
-                service.schedule.invalidate();
+                self.resuming_io = false;
+                service.schedule.invalidate_readings();
             }
             (StoreJob::ReportResyncEnd, Err(failure)) => {
                 warn!(%resource, "cannot report the end of the resync again: {}", failure.why);
             }
             (StoreJob::CheckStateDir, result) => {
-                self.state_dir.checked(cx.now, result);
+                self.state_dir.check_ended(cx.now, result);
                 service.schedule.wake();
             }
             (StoreJob::Preflight, result) => {
-                self.preflight.checked(cx.now, result);
+                self.preflight.check_ended(cx.now, result);
                 service.schedule.wake();
             }
             (StoreJob::ReadFenceSetup, result) => self.fence_setup_read(service, cx.now, result),
             (StoreJob::Save(file), result) => {
-                self.saved(service, file, result);
+                self.state_file_saved(service, file, result);
                 self.answer_handlers(cx);
             }
             _ => {}
         }
     }
 
-    fn request(
+    fn handle_request(
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
@@ -285,7 +304,7 @@ impl Engine for EtcdEngine {
                     attest: Some(text), ..
                 } = request
                 {
-                    self.attested(service, text);
+                    self.accept_attestation(service, text);
                 }
                 cx.host.respond(client, AgentResponse::Done {});
             }
@@ -294,15 +313,20 @@ impl Engine for EtcdEngine {
     }
 
     fn is_settled(&self) -> bool {
-        self.phase == Phase::Running
+        self.phase == ServicePhase::Running
             && self.view.primary
             && !self.view.frozen
             && !self.is_isolated
-            && self.urgency == Urgency::None
+            && self.stop_urgency == StopUrgency::None
             && !self.is_switching()
     }
 
-    fn objection(&self, service: &Service, peer: &str, cause: CauseKind) -> Option<String> {
+    fn objection_to_target(
+        &self,
+        service: &Service,
+        peer: &str,
+        cause: CauseKind,
+    ) -> Option<String> {
         let Some(member) = self.notes.nodes.get(peer) else {
             return Some("failover-agent is not running there".into());
         };
@@ -311,7 +335,7 @@ impl Engine for EtcdEngine {
         }
         let no_network = match cause {
             CauseKind::Network => match &member.networks_up {
-                Some(theirs) => !self.networks.is_bettered_by(theirs, &service.networks),
+                Some(theirs) => !self.networks.is_peer_better(theirs, &service.networks),
                 None => member.network_up != Some(true),
             },
             CauseKind::Failback | CauseKind::Disk | CauseKind::Container => {
@@ -324,7 +348,7 @@ impl Engine for EtcdEngine {
         }
         let failed = self
             .notes
-            .unwell
+            .failed_nodes
             .get(peer)
             .filter(|_| cause.avoids_failed_nodes());
         let obstacle = member
@@ -336,7 +360,7 @@ impl Engine for EtcdEngine {
 
     fn switch_over(&mut self, service: &mut Service, cx: &mut Context<'_>, to: &str, cause: Cause) {
         if cause.kind == CauseKind::Container {
-            let mut failed = self.notes.unwell.clone();
+            let mut failed = self.notes.failed_nodes.clone();
             failed.insert(cx.me().to_owned(), cause.text.clone());
             self.write_failed_nodes(service, cx, &failed);
         }
@@ -356,14 +380,17 @@ impl Engine for EtcdEngine {
 
     fn clear_failed_nodes(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         self.state_dir.expire();
-        if !self.notes.unwell.is_empty() {
+        if !self.notes.failed_nodes.is_empty() {
             self.write_failed_nodes(service, cx, &Default::default());
         }
     }
 
     fn drain(&mut self, service: &mut Service, cx: &mut Context<'_>, reason: StopReason) -> bool {
         if !std::mem::replace(&mut self.draining, true) {
-            if self.phase == Phase::Stopped || self.machine.is_none() || service.is_evicting() {
+            if self.phase == ServicePhase::Stopped
+                || self.state_machine.is_none()
+                || service.is_evicting()
+            {
                 return true;
             }
             info!(resource = %service.name, "failover-agent is stopping: switching over");
@@ -374,27 +401,30 @@ impl Engine for EtcdEngine {
                 Cause::new(CauseKind::Requested, "failover-agent is stopping"),
             );
         }
-        // An isolated store steps down first. Without the peer and etcd, there is no start to wait for then.
+        // An isolated store must step down before the agent exits. After that, a node that reaches
+        // neither its peer nor etcd does not wait to see the store start elsewhere.
         if self.is_isolated && !service.is_evicted() {
             return false;
         }
-        if self.phase == Phase::Stopped
+        if self.phase == ServicePhase::Stopped
             && !service.primary
             && service.status.engine.is_some()
             && self.view.connected.is_empty()
         {
             return true;
         }
-        // After an aborted switchover no peer can take over before this node is back.
+        // If this node is still the owner at a shutdown, the switchover was aborted. No peer will
+        // start the store, so there is nothing to wait for.
         let stranded = reason == StopReason::Shutdown && self.is_owner();
-        let stays = (self.phase != Phase::Stopped || stranded)
+        let stays_here = (self.phase != ServicePhase::Stopped || stranded)
             && !service.is_stopping()
             && !self.is_switching();
         let is_peer = |node: &String| node != cx.me();
-        stays
+        stays_here
             || match reason {
                 StopReason::Shutdown => service.status.served_by.iter().any(is_peer),
-                // If the start fails there, this node takes the store back.
+                // Wait until the peer's start has completed, because this node takes the store back
+                // if that start fails.
                 _ => service.status.serving.iter().any(is_peer),
             }
     }
@@ -405,7 +435,7 @@ impl Engine for EtcdEngine {
         };
         let compatible = new.session == self.setup.session && new.members == self.setup.members;
         if compatible {
-            self.machine_outdated |= new.config.grace != self.setup.config.grace;
+            self.has_old_grace_time |= new.config.grace != self.setup.config.grace;
             (self.setup.config, self.setup.fence) = (new.config.clone(), new.fence);
             self.notes_version = 0;
         }
@@ -413,36 +443,41 @@ impl Engine for EtcdEngine {
     }
 
     fn needs_local_state(&self, _: &Service, _: Duration) -> bool {
-        self.machine.is_none() && !self.in_manual_mode()
+        self.state_machine.is_none() && !self.in_manual_mode()
     }
 
-    fn session(&self) -> Option<usize> {
+    fn etcd_session(&self) -> Option<usize> {
         Some(self.setup.session)
     }
 
-    fn etcd_event(&mut self, service: &mut Service, cx: &mut Context<'_>, event: Event<Asker>) {
+    fn handle_etcd_event(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        event: Event<EtcdRequester>,
+    ) {
         match event.tag {
-            Asker::ModeChange(_) => service.schedule.wake(),
-            Asker::FenceHandler(client) => {
-                self.save_known(service, cx, event.answer);
+            EtcdRequester::ModeChange(_) => service.schedule.wake(),
+            EtcdRequester::FenceHandler(client) => {
+                self.save_record_revision(service, cx, event.answer);
                 self.continue_handler(service, cx, client, &event);
             }
             _ => {
                 self.read_notes(service, cx);
-                self.save_known(service, cx, event.answer);
-                self.take_answer(service, cx, &event);
+                self.save_record_revision(service, cx, event.answer);
+                self.handle_etcd_answer(service, cx, &event);
             }
         }
     }
 
     fn peer_fenced(&mut self, service: &mut Service, peer: &str, revision: Revision) {
         if let Some(node) = self.setup.members.node(peer).filter(|_| !service.primary) {
-            self.proved_off(node, revision, Evidence::Fenced);
+            self.record_off_evidence(node, revision, OffEvidence::Fenced);
         }
         self.note_fenced(service, peer);
     }
 
-    fn peer_runs(&self, service: &Service, cx: &Context<'_>, peer: &str) -> Option<bool> {
+    fn peer_agent_runs(&self, service: &Service, cx: &Context<'_>, peer: &str) -> Option<bool> {
         let heard = cx.node.sessions.get(&self.setup.session)?.heard(peer);
         let placement = self.notes.nodes.get(peer).map(|it| &it.placement);
         let is_recent = |at| cx.now < at + 2 * self.timing.renew;
@@ -451,31 +486,39 @@ impl Engine for EtcdEngine {
 }
 
 impl EtcdEngine {
-    /// Without a record the lease cannot be renewed, so it must not stay in force during an operation.
-    fn follow_deletion(&mut self, service: &mut Service) {
+    /// Drops the state machine if the record was deleted. The lease can then no longer be renewed,
+    /// so its deadline must not stay in force, even during an operation. Only an urgent stop keeps
+    /// it until that stop has ended.
+    fn handle_record_deletion(&mut self, service: &mut Service) {
         if self.no_record
-            && self.machine.is_some()
-            && (service.is_idle() || self.urgency == Urgency::None)
+            && self.state_machine.is_some()
+            && (service.is_idle() || self.stop_urgency == StopUrgency::None)
         {
             warn!(resource = %service.name, "the record in etcd was deleted");
             self.forget_record(service);
         }
     }
 
-    /// Takes from the view what DRBD alone cannot vouch for.
+    /// Removes nodes from the view's `clean` set if DRBD's disk states alone do not prove that they
+    /// have all acknowledged writes.
     fn restrict_view(&mut self, service: &Service, drbd: &Drbd) {
-        let (me, current) = (self.setup.me, self.seen().map(|seen| seen.record.current));
+        let (me, current) = (
+            self.setup.me,
+            self.seen_record().map(|seen| seen.record.current),
+        );
         let is_listed = current.is_none_or(|current| current.contains(me));
         let view = &mut self.view;
-        // The record then keeps the standby from taking over with writes missing.
-        let is_alone = view.primary && self.loses_writes && view.clean.contains(me);
-        if is_alone {
+        // With unsafe settings the standby may miss writes. Leaving it out of `clean` gets it
+        // recorded as outdated, so that it cannot take over.
+        let must_outdate_peers = view.primary && self.may_lose_writes && view.clean.contains(me);
+        if must_outdate_peers {
             view.clean = Nodes::only(me);
         }
         if !view.primary && service.disk_marker.is_set {
             view.clean = view.clean.without(me);
         }
-        // Rule 9 needs more than the states of the disks.
+        // Rule 9 lets a node that is not recorded as current take over. For that, a peer must be in
+        // sync with this node, and not merely UpToDate.
         if !view.primary && !is_listed && view.clean.contains(me) && !drbd.has_all_writes() {
             let in_sync = service.peers.iter().filter(|peer| drbd.in_sync_with(peer));
             let in_sync: Nodes = in_sync
@@ -483,49 +526,53 @@ impl EtcdEngine {
                 .collect();
             view.clean = view.clean.among(in_sync.with(me));
         }
-        // Only a node that is recorded as up to date can start or resume writes. Any other Primary that would have to do
-        // so steps down, which leaves the store to a peer with the data.
+        // Only a node that is recorded as current and has a good disk may start the store or resume
+        // I/O. An empty `clean` set makes any other Primary step down in these cases, which leaves
+        // the store to a peer with the data.
         let lacks_replica = current.is_some_and(|current| !current.among(view.clean).contains(me));
         if view.primary && lacks_replica && (view.frozen || !view.serving) {
             view.clean = Nodes::NONE;
         }
     }
 
-    /// The machine rests: it would outdate the peer, or step down in a way that has already failed.
+    /// Steps a store that is being evicted. The state machine is not polled, because it would
+    /// outdate the peer that must take over, or ask for a stop that has already failed.
     fn stay_evicted(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        (self.queued, self.switchover) = (None, Switchover::None);
+        (self.queued_switchover, self.switchover) = (None, Switchover::None);
         self.stands_aside = service.is_evicted();
         if self.stands_aside {
             cx.session(self.setup.session).vacate(&service.name);
         }
-        self.observe(service, cx);
-        service.clean_up(cx, self.own_fault.clone());
+        self.read_record_when_due(service, cx);
+        service.stop_if_evicted(cx, self.own_fault.clone());
     }
 
-    /// Catches up with what has happened to the service outside this agent's operations.
-    fn follow_service(&mut self, service: &mut Service, cx: &Context<'_>) {
+    /// Updates the service's phase if DRBD's role has changed outside this agent's operations.
+    fn sync_phase_with_role(&mut self, service: &mut Service, cx: &Context<'_>) {
         if !service.primary {
             service.end_eviction();
         }
         match (self.phase, service.primary) {
-            (Phase::Running, true) => service.flap_guard.serves(),
-            (_, true) if self.machine.is_none() => service.flap_guard.serves(),
-            (Phase::Stopped, true) if service.flap_guard.why(cx.now).is_some() => {
-                self.phase = Phase::Failed
+            (ServicePhase::Running, true) => service.flap_guard.note_service_running(),
+            (_, true) if self.state_machine.is_none() => service.flap_guard.note_service_running(),
+            (ServicePhase::Stopped, true) if service.flap_guard.pause_reason(cx.now).is_some() => {
+                self.phase = ServicePhase::Failed
             }
-            (Phase::Running, false) => {
+            (ServicePhase::Running, false) => {
                 warn!(resource = %service.name, "became Secondary unexpectedly");
-                self.stopped(service);
+                self.note_service_stopped(service);
             }
-            (Phase::Failed, false) => self.stopped(service),
-            (Phase::Stopped, false) if self.machine_outdated && !self.view.primaries.is_empty() => {
-                self.reset(service)
+            (ServicePhase::Failed, false) => self.note_service_stopped(service),
+            (ServicePhase::Stopped, false)
+                if self.has_old_grace_time && !self.view.primaries.is_empty() =>
+            {
+                self.restart_state_machine(service)
             }
             _ => {}
         }
     }
 
-    /// Whether this Secondary must not become active. If so, reports why.
+    /// Whether this Secondary must not become active. If so, sets the status to the reason.
     fn must_stand_aside(&mut self, service: &mut Service, cx: &mut Context<'_>) -> bool {
         if self.moving_to().is_some() || service.operation() == Some(&Operation::Promote) {
             return false;
@@ -536,16 +583,16 @@ impl EtcdEngine {
                 .set_state(AgentState::Configuring, "bringing DRBD up");
             return true;
         }
-        if let Some(line) = service.flap_guard.line(cx.now) {
+        if let Some(line) = service.flap_guard.pause_status_text(cx.now) {
             service.status.set_state(AgentState::Blocked, line);
-            self.hand_back(service, cx);
-        } else if let Some(why) = self.why_not(service, cx) {
+            self.hand_over_after_failed_start(service, cx);
+        } else if let Some(why) = self.why_not_active(service, cx) {
             service.report_not_ready(&why);
         } else {
             return false;
         }
         cx.session(self.setup.session).vacate(&service.name);
-        self.stands_aside = self.phase == Phase::Stopped && self.moving_to().is_none();
+        self.stands_aside = self.phase == ServicePhase::Stopped && self.moving_to().is_none();
         true
     }
 }

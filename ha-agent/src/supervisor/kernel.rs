@@ -1,4 +1,9 @@
 //! Checks the DRBD settings that are in effect, which may differ from drbd.conf.
+//!
+//! Failover keeps all acknowledged writes only with protocol C, and with a setting that stops an
+//! isolated Primary from writing alone: `fencing resource-and-stonith` with etcd, or a quorum that
+//! only one side of a partition can have. An operator can change these settings at run time, so the
+//! checks take the kernel's values from each reading.
 
 use std::time::Duration;
 
@@ -6,23 +11,24 @@ use ha_arbiter::Config;
 use ha_failover::facts::Drbd;
 
 /// Why this node, as Primary, could acknowledge writes that a connected standby lacks.
-pub(super) fn loses_writes(drbd: &Drbd) -> Option<String> {
+pub(super) fn write_loss_risk(drbd: &Drbd) -> Option<String> {
     // DRBD 8.4 has no fencing policy without a disk, and DRBD 9 has none without a connection.
     match &drbd.fencing {
         Some(policy) if !drbd.freezes() => Some(format!(
             "the kernel uses `fencing {policy}` instead of resource-and-stonith"
         )),
-        _ => asynchronous(drbd),
+        _ => protocol_problem(drbd),
     }
 }
 
-pub(super) fn asynchronous(drbd: &Drbd) -> Option<String> {
+/// Describes the problem if DRBD does not replicate synchronously.
+pub(super) fn protocol_problem(drbd: &Drbd) -> Option<String> {
     drbd.asynchronous()
         .then(|| "the kernel does not use protocol C".to_owned())
 }
 
 /// Why DRBD's quorum would let both sides of a partition write.
-pub(super) fn weak_quorum(drbd: &Drbd, copies: usize) -> Option<String> {
+pub(super) fn quorum_setting_problem(drbd: &Drbd, copies: usize) -> Option<String> {
     let needs = match &drbd.quorum {
         Some(quorum) if quorum.excludes_others(copies) => return None,
         Some(quorum) => quorum.needs.as_str(),
@@ -33,9 +39,9 @@ pub(super) fn weak_quorum(drbd: &Drbd, copies: usize) -> Option<String> {
     ))
 }
 
-/// `configured` with DRBD's actual detection time. If that is too long for the lease, a connection
-/// no longer counts as a renewal.
-pub(super) fn timing(configured: &Config, detection: Duration) -> Config {
+/// Returns `configured` with DRBD's actual failure detection time, if that is longer. If it is too
+/// long for the lease, a DRBD connection no longer counts as a renewal of the lease (rule 5).
+pub(super) fn timing_with_detection(configured: &Config, detection: Duration) -> Config {
     let mut setup = configured.clone();
     setup.notices_loss = setup.notices_loss.map(|loss| loss.max(detection));
     if setup.check().is_err() {
@@ -44,8 +50,8 @@ pub(super) fn timing(configured: &Config, detection: Duration) -> Config {
     setup
 }
 
-/// A problem with its consequence and remedy.
-pub(super) fn explain(resource: &str, problem: &str, consequence: &str) -> String {
+/// Formats a problem in DRBD's settings for the status, with its consequence and the remedy.
+pub(super) fn explain_problem(resource: &str, problem: &str, consequence: &str) -> String {
     format!(
         "{problem}, so {consequence}. Check drbd.conf, then run `failover reload {resource}` on \
          every node"
@@ -69,7 +75,7 @@ mod tests {
             (None, Protocol::C, false),
         ] {
             (drbd.fencing, drbd.protocol) = (fencing.map(str::to_owned), Some(protocol));
-            assert_eq!(loses_writes(&drbd).is_some(), loses, "{drbd:?}");
+            assert_eq!(write_loss_risk(&drbd).is_some(), loses, "{drbd:?}");
         }
         for (needs, weak) in [
             (None, true),
@@ -78,7 +84,11 @@ mod tests {
             (Some("majority"), false),
         ] {
             drbd.quorum = needs.map(|needs| QuorumFacts::new(needs, true));
-            assert_eq!(weak_quorum(&drbd, 3).is_some(), weak, "{needs:?}");
+            assert_eq!(
+                quorum_setting_problem(&drbd, 3).is_some(),
+                weak,
+                "{needs:?}"
+            );
         }
     }
 
@@ -97,7 +107,7 @@ mod tests {
         };
         for (kernel, used) in [(3, Some(5)), (12, Some(12)), (13, None)] {
             assert_eq!(
-                timing(&setup, seconds(kernel)).notices_loss,
+                timing_with_detection(&setup, seconds(kernel)).notices_loss,
                 used.map(seconds)
             );
         }

@@ -1,4 +1,8 @@
 //! Arms or disarms all etcd stores, and answers the operator once etcd has the change.
+//!
+//! A store's record is deleted only after its `disarmed` note has been read back from etcd. Without
+//! that note, the active node would create a new record at once. The operator gets a success only
+//! when every store has completed these steps.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,36 +12,38 @@ use ha_arbiter::{Answer, Request};
 use ha_failover::agent::AgentResponse;
 use ha_failover::disarmed::{Disarmed, Mode};
 
-use super::etcd::notes::DISARMED;
-use super::node::{Asker, Context};
+use super::etcd::notes::DISARMED_NOTE;
+use super::node::{Context, EtcdRequester};
 use crate::host::{ClientId, Name};
 
-const TIMEOUT: Duration = Duration::from_secs(20);
-const POLL: Duration = Duration::from_millis(200);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct ModeChange {
     client: ClientId,
+    /// The text of the `disarmed` note, or `None` to delete the note and so arm the cluster.
     note: Option<String>,
-    /// Manual operations bypass the record, so it must go.
+    /// The new mode is `ignore`. Manual operations bypass the record, which would then be out of
+    /// date, so the record must be deleted.
     deletes_record: bool,
     deadline: Duration,
-    pending: BTreeMap<Name, Pending>,
+    pending: BTreeMap<Name, PendingStore>,
     error: String,
 }
 
-struct Pending {
+struct PendingStore {
     session: usize,
-    stage: Stage,
-    ask_at: Duration,
-    asking: bool,
+    stage: ChangeStage,
+    next_request_at: Duration,
+    request_in_flight: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    Writing,
+enum ChangeStage {
+    WritingNote,
     /// The notes were read after the request, and may show the change.
-    ReadBack,
-    Deleting,
+    NotesRead,
+    DeletingRecord,
     Done,
 }
 
@@ -51,15 +57,19 @@ impl ModeChange {
         let note = disarmed.map(|d| serde_json::to_string(d).expect("strings serialize"));
         let mut pending = BTreeMap::new();
         for (name, session) in stores {
-            cx.session(session)
-                .set_note(&name, DISARMED, note.as_deref(), Lifetime::Permanent);
+            cx.session(session).set_note(
+                &name,
+                DISARMED_NOTE,
+                note.as_deref(),
+                Lifetime::Permanent,
+            );
             pending.insert(
                 name,
-                Pending {
+                PendingStore {
                     session,
-                    stage: Stage::Writing,
-                    ask_at: cx.now,
-                    asking: false,
+                    stage: ChangeStage::WritingNote,
+                    next_request_at: cx.now,
+                    request_in_flight: false,
                 },
             );
         }
@@ -67,21 +77,22 @@ impl ModeChange {
             client,
             note,
             deletes_record: disarmed.is_some_and(|d| d.mode == Mode::Ignore),
-            deadline: cx.now + TIMEOUT,
+            deadline: cx.now + CONFIRMATION_TIMEOUT,
             pending,
             error: "etcd did not confirm the change in time".into(),
         }
     }
 
-    pub(super) fn observe(&mut self, event: &Event<Asker>) {
+    pub(super) fn handle_etcd_event(&mut self, event: &Event<EtcdRequester>) {
         let store = self.pending.get_mut(&event.resource);
-        let Some(store) = store.filter(|_| event.tag == Asker::ModeChange(self.client)) else {
+        let Some(store) = store.filter(|_| event.tag == EtcdRequester::ModeChange(self.client))
+        else {
             return;
         };
-        store.asking = false;
+        store.request_in_flight = false;
         store.stage = match (store.stage, event.answer) {
-            (Stage::Writing, Answer::Seen(_)) => Stage::ReadBack,
-            (Stage::Deleting, Answer::Seen(None)) => Stage::Done,
+            (ChangeStage::WritingNote, Answer::Seen(_)) => ChangeStage::NotesRead,
+            (ChangeStage::DeletingRecord, Answer::Seen(None)) => ChangeStage::Done,
             (stage, _) => stage,
         };
         if let Some(error) = &event.error {
@@ -89,30 +100,38 @@ impl ModeChange {
         }
     }
 
-    /// Returns whether the client has been answered.
+    /// Sends the requests that are due. Returns whether the client has been answered, which ends
+    /// the mode change.
     pub(super) fn advance(&mut self, cx: &mut Context<'_>) -> bool {
-        let (now, asker) = (cx.now, Asker::ModeChange(self.client));
+        let (now, requester) = (cx.now, EtcdRequester::ModeChange(self.client));
         for (name, store) in &mut self.pending {
             let session = cx.session(store.session);
-            if store.stage == Stage::ReadBack {
-                let stored = session.notes(name).get(DISARMED).map(|note| &note.text);
-                (store.stage, store.ask_at) = match stored == self.note.as_ref() {
-                    false => (Stage::Writing, store.ask_at),
-                    true if self.deletes_record => (Stage::Deleting, now),
-                    true => (Stage::Done, now),
+            if store.stage == ChangeStage::NotesRead {
+                let stored = session
+                    .notes(name)
+                    .get(DISARMED_NOTE)
+                    .map(|note| &note.text);
+                (store.stage, store.next_request_at) = match stored == self.note.as_ref() {
+                    false => (ChangeStage::WritingNote, store.next_request_at),
+                    true if self.deletes_record => (ChangeStage::DeletingRecord, now),
+                    true => (ChangeStage::Done, now),
                 };
             }
             if now >= self.deadline {
-                session.cancel_note(name, DISARMED);
-            } else if store.stage != Stage::Done && !store.asking && now >= store.ask_at {
-                (store.asking, store.ask_at) = (true, now + POLL);
+                session.cancel_note(name, DISARMED_NOTE);
+            } else if store.stage != ChangeStage::Done
+                && !store.request_in_flight
+                && now >= store.next_request_at
+            {
+                (store.request_in_flight, store.next_request_at) = (true, now + POLL_INTERVAL);
                 match store.stage {
-                    Stage::Deleting => session.forget(now, name, asker),
-                    _ => session.ask(now, name, asker, Request::Observe),
+                    ChangeStage::DeletingRecord => session.forget(now, name, requester),
+                    _ => session.ask(now, name, requester, Request::Observe),
                 }
             }
         }
-        self.pending.retain(|_, store| store.stage != Stage::Done);
+        self.pending
+            .retain(|_, store| store.stage != ChangeStage::Done);
         let response = match self.pending.keys().next() {
             None => AgentResponse::Done {},
             Some(_) if now < self.deadline => return false,

@@ -20,19 +20,20 @@ use networks::Networks;
 use start_slots::StartSlots;
 
 /// The longest time between two readings of DRBD.
-pub(super) const TICK: Duration = Duration::from_secs(1);
+pub(super) const MAX_READING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The delay before a failed attempt is repeated.
-pub(super) const RETRY: Duration = Duration::from_secs(2);
+/// The delay before a failed job or operation is repeated.
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Who has sent a request to etcd.
+/// The sender of a request to etcd. The answer carries this tag, which routes it back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asker {
-    /// A store's state machine, with the number of its incarnation.
+pub(super) enum EtcdRequester {
+    /// A store's state machine, with its incarnation number and the ticket of its request.
     Machine(u64, Ticket),
     FenceHandler(ClientId),
-    /// The store itself, at this time.
+    /// The store's engine, outside its state machine. The value is the time of the request.
     Store(Duration),
+    /// The deletion of a record that was abandoned when manual mode began without etcd.
     Discard,
     ModeChange(ClientId),
 }
@@ -41,20 +42,20 @@ pub(super) enum Asker {
 pub(super) struct NodeState {
     pub(super) name: Name,
     pub(super) jobs: Jobs,
-    pub(super) sessions: BTreeMap<usize, Session<Asker>>,
+    pub(super) sessions: BTreeMap<usize, Session<EtcdRequester>>,
     pub(super) fencing: Fencing,
     pub(super) networks: Networks,
-    /// A store has other networks than those that are probed.
+    /// A store's client networks have changed, so the set of probed networks must be rebuilt.
     pub(super) networks_changed: bool,
     pub(super) modes: Modes,
     /// The peers that are connected for any resource.
-    pub(super) connected: BTreeSet<String>,
-    pub(super) stopping: Option<StopReason>,
+    pub(super) connected_peers: BTreeSet<String>,
+    pub(super) stop_reason: Option<StopReason>,
     pub(super) foreign_helper: Option<PathBuf>,
-    /// By session.
-    pub(super) etcd_capacity: BTreeMap<usize, Option<String>>,
+    /// The warning about etcd's alarms or quota for each session index, if there is one.
+    pub(super) etcd_capacity_warnings: BTreeMap<usize, Option<String>>,
     pub(super) start_slots: StartSlots,
-    etcd_warnings: BTreeSet<String>,
+    logged_etcd_warnings: BTreeSet<String>,
 }
 
 impl NodeState {
@@ -66,16 +67,16 @@ impl NodeState {
     }
 
     /// Why no store may move to this node.
-    pub(super) fn unavailable(&self) -> Option<String> {
+    pub(super) fn why_unavailable(&self) -> Option<String> {
         if let Some(reason) = &self.modes.maintenance {
             return Some(format!("in maintenance: {reason}"));
         }
-        let shutdown = self.stopping == Some(StopReason::Shutdown);
+        let shutdown = self.stop_reason == Some(StopReason::Shutdown);
         shutdown.then(|| "it is shutting down".into())
     }
 
     pub(super) fn set_etcd_capacity(&mut self, session: usize, warning: Option<String>) {
-        let known = self.etcd_capacity.entry(session).or_default();
+        let known = self.etcd_capacity_warnings.entry(session).or_default();
         if let Some(warning) = warning.as_ref().filter(|_| *known != warning) {
             tracing::warn!("{warning}");
         }
@@ -83,7 +84,7 @@ impl NodeState {
     }
 }
 
-/// What a store can use while it decides.
+/// The host, the node's shared state and the current time, which a store needs for its decisions.
 pub(super) struct Context<'a> {
     pub(super) host: &'a mut dyn Host,
     pub(super) node: &'a mut NodeState,
@@ -99,6 +100,7 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// The name of this node.
     pub(super) fn me(&self) -> &str {
         &self.node.name
     }
@@ -107,7 +109,7 @@ impl<'a> Context<'a> {
         self.node.jobs.submit(self.host, job)
     }
 
-    pub(super) fn session(&mut self, index: usize) -> &mut Session<Asker> {
+    pub(super) fn session(&mut self, index: usize) -> &mut Session<EtcdRequester> {
         self.node
             .sessions
             .get_mut(&index)
@@ -118,7 +120,8 @@ impl<'a> Context<'a> {
         self.node.start_slots.take(self.now, store)
     }
 
-    /// Starts, once for the node, what the stores have asked for.
+    /// Starts the fence jobs, network probes and etcd calls that the stores have asked for. Stores
+    /// that need the same job share it.
     pub(super) fn start_node_jobs(&mut self) {
         let fencing = self.node.fencing.due_jobs(self.now);
         for job in fencing
@@ -133,7 +136,7 @@ impl<'a> Context<'a> {
                 self.host.call_etcd(*index, call);
             }
             if let Some(warning) = session.warning()
-                && self.node.etcd_warnings.insert(warning.clone())
+                && self.node.logged_etcd_warnings.insert(warning.clone())
             {
                 tracing::warn!("{warning}");
             }
@@ -141,7 +144,8 @@ impl<'a> Context<'a> {
     }
 }
 
-/// The first multiple of `period` after `now`. Stores that use it share readings and requests.
+/// The first multiple of `period` after `now`. Stores that schedule their work at these times share
+/// readings of DRBD and requests to etcd.
 pub(super) fn next_multiple(now: Duration, period: Duration) -> Duration {
     let past = now.as_nanos() % period.as_nanos();
     now + period - Duration::from_nanos(past.try_into().unwrap_or_default())

@@ -1,6 +1,13 @@
 //! The quorum engine: drives [`ha_arbiter::quorum::Agent`] for one store.
 //!
-//! There is no record and no lease: the kernel promotes a node only where no other one can write.
+//! There is no record and no lease: the kernel promotes a node only where no other node can write.
+//! That holds only if DRBD's `quorum` setting excludes the other side of a partition. With a weaker
+//! setting, the engine tells the state machine that this node has no quorum, so that the service
+//! does not run here.
+//!
+//! Quorum blocks writes, but does not stop containers from answering clients. The engine must
+//! therefore keep the deadlines up to date while a command or an operation works on the store, and
+//! while DRBD cannot be read.
 
 mod actions;
 mod moves;
@@ -18,19 +25,20 @@ use ha_failover::exit::fence_peer::NOT_FENCED;
 
 use super::engine::Engine;
 use super::node::Context;
-use super::service::{Cause, CauseKind, Ended, Service};
+use super::service::{Cause, CauseKind, EndedOperation, Service};
 use crate::host::{
     ClientId, EngineSetup, FailedNodes, JobResult, Operation, Output, StopReason, StoreJob,
     StoreReading,
 };
 pub(super) use state::QuorumEngine;
-use state::{Move, given_up};
+use state::{SwitchoverStage, has_given_up_connecting};
 
-/// How often the local state of a quiet store is read.
-const INSPECTION_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the ledger, mount and lock of a store are read while nothing happens to the store.
+const LOCAL_STATE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long a command counts as running while a hung state directory hides its end.
-const UNSEEN_COMMAND: Duration = Duration::from_secs(60);
+/// How long after the local state was due a command still counts as running, if a hung state
+/// directory hides whether it has ended.
+const UNSEEN_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a peer has to take a store that was stopped here by force.
 const YIELD_TIME: Duration = Duration::from_secs(20);
@@ -41,104 +49,114 @@ impl Engine for QuorumEngine {
         service: &mut Service,
         cx: &mut Context<'_>,
         reading: &StoreReading,
-        age: Duration,
+        reading_age: Duration,
     ) {
-        let (drbd, manual) = (&*reading.drbd, follow_mode(service, cx));
+        let (drbd, manual) = (&*reading.drbd, apply_disarmed_mode(service, cx));
         self.settled = false;
         if !self.has_data {
             service.set_active_node(cx.now, drbd.primary_peer());
             service
                 .status
                 .set_state(AgentState::Tiebreaker, "diskless tiebreaker");
-            if !manual && given_up(drbd) {
+            if !manual && has_given_up_connecting(drbd) {
                 service.bring_up(cx);
             }
             return;
         }
-        self.follow_demotion(service, service.primary, !drbd.lacks_quorum());
+        self.note_demotion(service, service.primary, !drbd.lacks_quorum());
         if let Some(local) = &reading.local {
             self.local.clone_from(local);
-            self.inspect_at = cx.now + INSPECTION_INTERVAL;
-        } else if cx.now > self.inspect_at + UNSEEN_COMMAND && self.local.command.take().is_some() {
-            // Health checks must resume. They notice it if the command has left the service incomplete.
+            self.local_state_due_at = cx.now + LOCAL_STATE_INTERVAL;
+        } else if cx.now > self.local_state_due_at + UNSEEN_COMMAND_TIMEOUT
+            && self.local.command.take().is_some()
+        {
+            // Assume that the command has ended, so that the health checks resume. They notice if
+            // the command has left the service incomplete.
             (self.local.claimed, self.local.mounted) = (service.primary, service.primary);
-            self.unexamined = false;
+            self.needs_journal_check = false;
         }
-        self.released &= !service.primary;
-        self.rejoins.follow(service, cx, drbd);
+        self.stopped_by_agent &= !service.primary;
+        self.rejoin_queries.query_connected_peers(service, cx, drbd);
         if let Some(file) = self.vote.poll(cx.now, drbd, reading.counts) {
             service.submit(cx, StoreJob::Save(file));
         }
-        let before = self.seen;
-        self.seen = self.observation(service, cx, drbd, age);
+        let before = self.observation;
+        self.observation = self.build_observation(service, cx, drbd, reading_age);
         self.report_roles(service, cx, drbd);
-        if !self.seen.primary && !self.seen.left {
+        if !self.observation.primary && !self.observation.left {
             service.end_eviction();
         }
         if service.is_evicting() {
-            self.guard_only(service, cx.now);
-            service.clean_up(cx, None);
+            self.update_deadlines_only(service, cx.now);
+            service.stop_if_evicted(cx, None);
         } else if manual && service.is_idle() {
             service.clear_deadlines();
             service.clear_stuck();
-            (self.machine, self.unexamined) = (Agent::new(cx.now), true);
+            (self.state_machine, self.needs_journal_check) = (Agent::new(cx.now), true);
             let text = service.status.disarmed.as_ref().map(Disarmed::line);
             service
                 .status
                 .set_state(AgentState::Manual, text.unwrap_or_default());
-        } else if self.seen != before && !service.schedule.inspected {
-            // A command may have caused the change.
-            service.schedule.reread();
-            self.guard_only(service, cx.now);
+        } else if self.observation != before && !service.schedule.has_local_state {
+            // A command may have caused the change, so wait for a reading that includes the local
+            // state before deciding.
+            service.schedule.request_reading();
+            self.update_deadlines_only(service, cx.now);
         } else {
             self.decide(service, cx, drbd);
         }
     }
 
     fn reconcile_without_reading(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        let manual = follow_mode(service, cx);
+        let manual = apply_disarmed_mode(service, cx);
         if manual || !self.has_data {
             return service.clear_deadlines();
         }
-        // Without events either, the deadlines stay where they are.
+        // If DRBD's events are not being received either, the deadlines stay unchanged.
         if let Some(announced) = cx.host.announced(&service.name) {
-            self.follow_demotion(service, announced.primary, announced.quorum);
-            self.seen.primary = announced.primary;
-            self.seen.quorum = announced.quorum && self.weak_quorum.is_none();
-            self.guard_only(service, cx.now);
+            self.note_demotion(service, announced.primary, announced.quorum);
+            self.observation.primary = announced.primary;
+            self.observation.quorum = announced.quorum && self.weak_quorum.is_none();
+            self.update_deadlines_only(service, cx.now);
         }
     }
 
     fn reconcile_down(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        let manual = follow_mode(service, cx);
-        (self.seen, self.local, self.settled) = Default::default();
+        let manual = apply_disarmed_mode(service, cx);
+        (self.observation, self.local, self.settled) = Default::default();
         service.end_eviction();
         service.report_down(cx, manual);
     }
 
-    fn operation_ended(&mut self, service: &mut Service, cx: &mut Context<'_>, ended: Ended) {
+    fn operation_ended(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        ended: EndedOperation,
+    ) {
         match (ended.operation, ended.result) {
             (Operation::Start { .. }, Ok(_)) => {
-                (self.incomplete, self.refusal) = (false, None);
+                (self.service_incomplete, self.promotion_refusal) = (false, None);
                 (self.local.claimed, self.local.mounted) = (true, true);
             }
             (Operation::Start { .. }, Err(failure)) => {
                 self.start_failed(service, cx, failure, ended.cancelled)
             }
             (Operation::Stop | Operation::ForceStop | Operation::Switch(_), Ok(_)) => {
-                (self.released, self.local.mounted, self.moving) = (true, false, Move::None);
+                (self.stopped_by_agent, self.local.mounted, self.switchover) =
+                    (true, false, SwitchoverStage::None);
             }
             (Operation::Stop | Operation::ForceStop, Err(failure)) => {
-                self.incomplete = true;
+                self.service_incomplete = true;
                 service.retry_later(cx.now);
-                service.keeps_failing(cx.now, &failure.why);
+                service.note_start_or_stop_failure(cx.now, &failure.why);
             }
             (Operation::Switch(to), Err(failure)) => self.switch_failed(service, cx, to, &failure),
             (Operation::ExplainQuorum, result) => {
-                self.refusal = result.err().map(|failure| failure.why)
+                self.promotion_refusal = result.err().map(|failure| failure.why)
             }
             (Operation::Examine, result) => {
-                self.incomplete = matches!(result, Ok(Output::Interrupted(true)))
+                self.service_incomplete = matches!(result, Ok(Output::Interrupted(true)))
             }
             _ => {}
         }
@@ -152,9 +170,9 @@ impl Engine for QuorumEngine {
         result: JobResult,
     ) {
         match (job, result) {
-            (StoreJob::SyncMode(peer), result) => {
-                self.rejoins.synced(service, cx.now, peer, result)
-            }
+            (StoreJob::SyncMode(peer), result) => self
+                .rejoin_queries
+                .query_ended(service, cx.now, peer, result),
             (StoreJob::ReadFailedNodes, Ok(Output::FailedNodes(failed))) => {
                 self.failed_nodes = Some(failed)
             }
@@ -164,7 +182,7 @@ impl Engine for QuorumEngine {
         }
     }
 
-    fn request(
+    fn handle_request(
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
@@ -190,10 +208,10 @@ impl Engine for QuorumEngine {
     }
 
     fn is_settled(&self) -> bool {
-        self.settled && matches!(self.moving, Move::None)
+        self.settled && matches!(self.switchover, SwitchoverStage::None)
     }
 
-    fn objection(&self, _: &Service, peer: &str, cause: CauseKind) -> Option<String> {
+    fn objection_to_target(&self, _: &Service, peer: &str, cause: CauseKind) -> Option<String> {
         if cause == CauseKind::Stuck && self.peer_in_doubt {
             return Some("its quorum vote is not yet sure to count".into());
         }
@@ -212,7 +230,7 @@ impl Engine for QuorumEngine {
             return self.begin_switch(service, cx, to.to_owned(), cause);
         }
         self.add_failed_node(service, cx, cx.me().to_owned(), &cause.text);
-        self.moving = Move::Recording(to.to_owned(), cause);
+        self.switchover = SwitchoverStage::RecordingFailedNode(to.to_owned(), cause);
     }
 
     fn yield_to(&mut self, service: &mut Service, cx: &mut Context<'_>, _: &str, _: Cause) {
@@ -236,7 +254,7 @@ impl Engine for QuorumEngine {
             _ if !service.is_idle() => false,
             StopReason::Shutdown => self.shut_down(service, cx),
             _ => {
-                self.hand_over(service, cx);
+                self.switch_over_before_exit(service, cx);
                 true
             }
         }
@@ -251,24 +269,31 @@ impl Engine for QuorumEngine {
     }
 
     fn needs_local_state(&self, service: &Service, now: Duration) -> bool {
-        let standby = self.seen.served && !self.seen.left && self.local.command.is_none();
-        let quiet = (self.settled || standby) && !service.schedule.has_changed();
-        self.has_data && (!quiet || now >= self.inspect_at)
+        let standby =
+            self.observation.served && !self.observation.left && self.local.command.is_none();
+        let quiet = (self.settled || standby) && !service.schedule.awaits_new_reading();
+        self.has_data && (!quiet || now >= self.local_state_due_at)
     }
 }
 
 impl QuorumEngine {
-    /// With quorum, only an eviction demotes a mounted store. That counts even while the local state
-    /// cannot be read.
-    fn follow_demotion(&mut self, service: &Service, primary: bool, quorum: bool) {
-        if self.seen.primary && self.seen.quorum && !primary && quorum && !service.is_evicting() {
+    /// Notes that the store is unmounted if this node has become Secondary while it had quorum.
+    /// Only an eviction demotes a mounted store in that case, so the conclusion holds even while
+    /// the local state cannot be read.
+    fn note_demotion(&mut self, service: &Service, primary: bool, quorum: bool) {
+        if self.observation.primary
+            && self.observation.quorum
+            && !primary
+            && quorum
+            && !service.is_evicting()
+        {
             (self.local.mounted, self.local.claimed) = (false, false);
         }
     }
 }
 
-/// Returns whether the store is in manual mode.
-fn follow_mode(service: &mut Service, cx: &Context<'_>) -> bool {
+/// Applies the node's disarmed mode to the store. Returns whether the store is in manual mode.
+fn apply_disarmed_mode(service: &mut Service, cx: &Context<'_>) -> bool {
     let disarmed = cx.node.modes.disarmed.as_ref();
     service.set_disarmed(disarmed);
     service.status.decides = disarmed.is_none_or(|disarmed| disarmed.mode != Mode::Ignore);

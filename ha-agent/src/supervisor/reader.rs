@@ -1,4 +1,8 @@
 //! Reads DRBD once for all stores, and steps each store when the reading is recent enough for it.
+//!
+//! At most one read job runs at a time. Each store's schedule relies on that to tell whether a
+//! reading began before or after an event. A store that gets no usable reading is stepped without a
+//! reading, so that a hung DRBD request does not stop the renewal of its lease.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,89 +12,96 @@ use super::store::Store;
 use crate::host::{Job, JobResult, Name, Output, Reading};
 
 /// How long a reading is reused if nothing has happened to a store.
-const REUSE: Duration = Duration::from_millis(300);
+const READING_REUSE_TIME: Duration = Duration::from_millis(300);
 
-/// The longest pause between two readings that are needed.
-const MAX_PAUSE: Duration = Duration::from_millis(250);
+/// The longest pause after a reading of DRBD while a store waits for the next reading.
+const MAX_READING_PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
-pub(super) struct Reader {
-    last: Reading,
-    last_began: Duration,
-    /// The stores have not been stepped since `last` arrived.
-    is_new: bool,
-    running_since: Option<Duration>,
-    not_before: Duration,
-    error: Option<String>,
+pub(super) struct DrbdReader {
+    last_reading: Reading,
+    last_reading_began: Duration,
+    /// The stores have not been stepped since `last_reading` arrived.
+    reading_is_new: bool,
+    read_job_began: Option<Duration>,
+    next_read_at: Duration,
+    read_error: Option<String>,
 }
 
-impl Reader {
-    /// Returns when a store needs the next step.
+impl DrbdReader {
+    /// Steps the stores that are due, and starts a reading if a store needs one. Returns the
+    /// earliest time at which a store needs its next step.
     pub(super) fn step_stores(
         &mut self,
         cx: &mut Context<'_>,
         stores: &mut BTreeMap<Name, Store>,
     ) -> Duration {
-        let is_new = std::mem::take(&mut self.is_new);
-        let age = cx.now.saturating_sub(self.last_began);
-        let (mut next, mut wanted) = (Duration::MAX, false);
+        let reading_is_new = std::mem::take(&mut self.reading_is_new);
+        let reading_age = cx.now.saturating_sub(self.last_reading_began);
+        let (mut next, mut needs_reading) = (Duration::MAX, false);
         for (name, store) in stores.iter_mut() {
             let schedule = &mut store.service.schedule;
             if schedule.is_due(cx.now) {
-                if schedule.accepts_reading(is_new, age < REUSE) {
-                    store.step(cx, self.last.stores.get(name), age);
-                } else if let Some(waited) = schedule.give_up_waiting(cx.now) {
-                    store.step_without_reading(cx, waited, self.error.as_deref());
+                if schedule.accepts_reading(reading_is_new, reading_age < READING_REUSE_TIME) {
+                    store.step(cx, self.last_reading.stores.get(name), reading_age);
+                } else if let Some(waited) = schedule.step_without_reading_due(cx.now) {
+                    store.step_without_reading(cx, waited, self.read_error.as_deref());
                 }
             }
-            wanted |= store.service.schedule.is_due(cx.now);
+            needs_reading |= store.service.schedule.is_due(cx.now);
             next = next.min(store.service.schedule.next_step(cx.now));
         }
-        if !wanted || self.running_since.is_some() {
+        if !needs_reading || self.read_job_began.is_some() {
             return next;
         }
-        if cx.now < self.not_before {
-            return next.min(self.not_before);
+        if cx.now < self.next_read_at {
+            return next.min(self.next_read_at);
         }
         let mut inspect = Vec::new();
         for (name, store) in stores {
-            let inspected = store.needs_local_state(cx.now);
-            store.service.schedule.reading_began(inspected);
-            inspect.extend(inspected.then(|| name.clone()));
+            let needs_local_state_now = store.needs_local_state(cx.now);
+            store.service.schedule.reading_began(needs_local_state_now);
+            inspect.extend(needs_local_state_now.then(|| name.clone()));
         }
-        self.running_since = Some(cx.now);
+        self.read_job_began = Some(cx.now);
         cx.submit(Job::Read { inspect });
         next
     }
 
-    pub(super) fn finish(
+    pub(super) fn read_job_ended(
         &mut self,
         cx: &mut Context<'_>,
         stores: &mut BTreeMap<Name, Store>,
         result: JobResult,
     ) {
-        let began = self.running_since.take().unwrap_or(cx.now);
+        let began = self.read_job_began.take().unwrap_or(cx.now);
         let mut reading = match result {
             Ok(Output::Reading(reading)) => reading,
             other => {
-                self.error = other.err().map(|failure| failure.why);
-                self.not_before = cx.now + MAX_PAUSE;
+                self.read_error = other.err().map(|failure| failure.why);
+                self.next_read_at = cx.now + MAX_READING_PAUSE;
                 return;
             }
         };
-        // A storm of events leaves most of the CPU to the operations that cause it.
-        self.not_before = cx.now + (2 * cx.now.saturating_sub(began)).min(MAX_PAUSE);
+        // Pausing for twice the duration of the reading leaves most of the CPU to the operations
+        // that cause a storm of DRBD events.
+        self.next_read_at = cx.now + (2 * cx.now.saturating_sub(began)).min(MAX_READING_PAUSE);
         if let Some(modes) = reading.modes.take() {
             cx.node.modes = modes;
         }
         cx.node.foreign_helper = reading.foreign_helper.take();
-        cx.node.connected = std::mem::take(&mut reading.connected);
-        for peer in &cx.node.connected {
-            cx.node.fencing.clear_failure(peer);
+        cx.node.connected_peers = std::mem::take(&mut reading.connected);
+        for peer in &cx.node.connected_peers {
+            cx.node.fencing.clear_fence_failure(peer);
         }
         for store in stores.values_mut() {
             store.service.schedule.reading_arrived();
         }
-        (self.last, self.last_began, self.is_new, self.error) = (reading, began, true, None);
+        (
+            self.last_reading,
+            self.last_reading_began,
+            self.reading_is_new,
+            self.read_error,
+        ) = (reading, began, true, None);
     }
 }

@@ -1,4 +1,11 @@
-//! A store's service on this node: its one operation, its deadlines and its status.
+//! A store's service on this node: its running operation, its deadlines and its status.
+//!
+//! A store runs at most one operation at a time, so [`Service::begin_operation`] may be called only
+//! while the service is idle. A second operation would replace the record of the first, which could
+//! then no longer be cancelled before a stop.
+//!
+//! The end of an operation invalidates all earlier readings of DRBD. The operation may have changed
+//! the node's role, and the engine must not decide on the state from before it.
 
 mod cause;
 mod disk_marker;
@@ -21,7 +28,7 @@ use ha_failover::placement::{Automatic, ClientNetwork, Watchdog};
 use ha_failover::recovery::Policy;
 use tracing::{info, warn};
 
-use super::node::{Context, RETRY};
+use super::node::{Context, RETRY_DELAY};
 use crate::host::{
     Deadlines, FailureKind, Job, JobId, JobResult, Name, Operation, StateFile, StoreJob, StoreSetup,
 };
@@ -33,22 +40,23 @@ use flap_guard::FlapGuard;
 use lock_wait::LockWait;
 use schedule::Schedule;
 
-const UP_RETRY: Duration = Duration::from_secs(20);
+const DRBD_UP_RETRY_DELAY: Duration = Duration::from_secs(20);
 
 /// A store whose starts and stops have failed for this long is stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
 
 /// The pause before a stop that is about to miss the end of the lease is retried.
-const HURRIED_RETRY: Duration = Duration::from_millis(200);
+const URGENT_STOP_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The same for an evicted store, which harms nobody.
-const EVICTED_RETRY: Duration = Duration::from_secs(10);
+/// The pause before a failed stop of an evicted store is retried. It can be long, because an
+/// evicted store neither answers clients nor writes.
+const EVICTED_STOP_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// How long a forced stop has to fail the blocked I/O by itself.
-const STOP_FAILS_IO: Duration = Duration::from_secs(5);
+/// How long a forced stop gets to make blocked I/O fail, before the store is evicted instead.
+const FORCED_STOP_IO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of an operation.
-pub(super) struct Ended {
+pub(super) struct EndedOperation {
     pub(super) operation: Operation,
     pub(super) cancelled: bool,
     pub(super) result: JobResult,
@@ -60,52 +68,56 @@ pub(super) struct Service {
     /// The other nodes with a replica, by preference.
     pub(super) peers: Vec<String>,
     pub(super) networks: Vec<ClientNetwork>,
-    /// The links that the containers use; `None` if this node probes no network for them.
+    /// The host's network links that the containers use, or `None` if this node probes no client
+    /// network for the store.
     pub(super) links: Option<BTreeSet<String>>,
     pub(super) schedule: Schedule,
     pub(super) status: ResourceStatus,
     pub(super) deadlines: Deadlines,
     pub(super) flap_guard: FlapGuard,
-    /// The last reading.
+    /// DRBD's state in the last reading, or `None` if the resource is not configured in the kernel.
     pub(super) drbd: Option<Arc<Drbd>>,
     pub(super) primary: bool,
-    /// The resource should be configured in the kernel.
-    pub(super) wants_up: bool,
+    /// The agent should bring the DRBD resource up if it is not configured in the kernel.
+    pub(super) wants_drbd_up: bool,
     /// Containers were killed at a deadline since the last start.
     pub(super) silenced: bool,
-    /// The last of the deadlines for which the host has confirmed that no container answers.
-    off_network_for: [Option<Duration>; 2],
-    /// Since when the heartbeats of each peer are expected.
-    heartbeats_due: BTreeMap<String, Duration>,
+    /// The `isolate` and `silence` deadlines, in that order, for which the host has confirmed that
+    /// no container answers.
+    confirmed_deadlines: [Option<Duration>; 2],
+    /// For each connected peer whose heartbeats are missing, since when they have been expected.
+    heartbeats_missing_since: BTreeMap<String, Duration>,
     /// The fault that recovery could not repair.
-    pub(super) degraded: Option<String>,
+    pub(super) degraded_reason: Option<String>,
     /// Why the last switchover for a fault did not happen.
     pub(super) switchover_error: Option<String>,
-    /// Why only force can free the store.
-    pub(super) stuck: Option<String>,
+    /// Why the store is stuck, so that only a forced stop or an eviction can free it.
+    pub(super) stuck_reason: Option<String>,
     /// The recovery ladder has taken over from the engine.
     pub(super) escalated: bool,
     /// The agent is about to exit, and starts nothing more.
     pub(super) exiting: bool,
+    /// A job that drops a DRBD connection is running.
     pub(super) disconnecting: bool,
     pub(super) disk_marker: DiskMarker,
-    /// The local disk is attached, but hangs or fails.
+    /// The fault of a local disk that is still attached, but hangs or fails.
     pub(super) disk_fault: Option<String>,
-    /// The peer for which writes and health checks wait, and since when.
-    pub(super) stall: Option<(String, Duration)>,
+    /// The peer that does not acknowledge writes and so stalls the health checks, and since when.
+    pub(super) stalling_peer: Option<(String, Duration)>,
     /// The last operation has exceeded a deadline.
-    pub(super) hung: bool,
-    /// See [`StoreSetup::fault`].
+    pub(super) last_operation_hung: bool,
+    /// Why the store's configuration is unusable: see [`StoreSetup::fault`].
     pub(super) setup_fault: Option<String>,
-    /// The peer that was active last, unless this node has been since.
-    pub(super) former: Option<String>,
-    /// The same, also after that.
-    pub(super) came_from: Option<String>,
+    /// The peer that was active last, or `None` if this node has been active since.
+    pub(super) former_active_peer: Option<String>,
+    /// The peer that was active last. Unlike `former_active_peer`, it stays set when this node
+    /// becomes active.
+    pub(super) last_active_peer: Option<String>,
     pub(super) lock_wait: Option<LockWait>,
     eviction: Eviction,
-    /// Until when the running operation may fail blocked I/O by itself.
-    stop_fails_io_by: Duration,
-    running: Option<(JobId, Operation)>,
+    /// Until when the running forced stop gets to make blocked I/O fail, before an eviction does.
+    forced_stop_io_deadline: Duration,
+    running_operation: Option<(JobId, Operation)>,
     cancelled: bool,
     downtime: DowntimeTimer,
     failing_since: Option<Duration>,
@@ -113,7 +125,8 @@ pub(super) struct Service {
     up_retry_at: Duration,
     /// When the last attempt to bring DRBD up ended, if it failed.
     pub(super) up_failed_at: Option<Duration>,
-    suspect_at: Duration,
+    /// The earliest time at which missed heartbeats may reset a connection again.
+    next_heartbeat_reset_at: Duration,
 }
 
 impl Service {
@@ -131,40 +144,40 @@ impl Service {
             flap_guard: FlapGuard::new(&resource.name, setup.flaps.clone()),
             drbd: None,
             primary: setup.claimed,
-            wants_up: !setup.handed_back,
+            wants_drbd_up: !setup.handed_back,
             silenced: false,
-            off_network_for: [None; 2],
-            heartbeats_due: BTreeMap::new(),
-            degraded: None,
+            confirmed_deadlines: [None; 2],
+            heartbeats_missing_since: BTreeMap::new(),
+            degraded_reason: None,
             switchover_error: None,
-            stuck: None,
+            stuck_reason: None,
             escalated: false,
             exiting: false,
             disconnecting: false,
             disk_marker: DiskMarker::new(setup.disk_failed),
             disk_fault: None,
-            stall: None,
-            hung: false,
+            stalling_peer: None,
+            last_operation_hung: false,
             setup_fault: setup.fault.clone(),
-            former: None,
-            came_from: None,
+            former_active_peer: None,
+            last_active_peer: None,
             lock_wait: None,
             eviction: Eviction::None,
-            stop_fails_io_by: Duration::ZERO,
-            running: None,
+            forced_stop_io_deadline: Duration::ZERO,
+            running_operation: None,
             cancelled: false,
             downtime: DowntimeTimer::default(),
             failing_since: None,
             retry_at: Duration::ZERO,
             up_retry_at: Duration::ZERO,
             up_failed_at: None,
-            suspect_at: Duration::ZERO,
+            next_heartbeat_reset_at: Duration::ZERO,
         };
-        service.apply(setup, me);
+        service.apply_setup(setup, me);
         service
     }
 
-    pub(super) fn apply(&mut self, setup: &StoreSetup, me: &str) {
+    pub(super) fn apply_setup(&mut self, setup: &StoreSetup, me: &str) {
         self.resource = Arc::clone(&setup.resource);
         self.peers = self
             .resource
@@ -178,7 +191,7 @@ impl Service {
         self.networks.clear();
         self.use_links(links);
         self.status.placement = Some(setup.digest.clone());
-        self.schedule.invalidate();
+        self.schedule.invalidate_readings();
     }
 
     pub(super) fn use_links(&mut self, new: BTreeSet<String>) {
@@ -199,10 +212,14 @@ impl Service {
         Policy::of(self.automatic())
     }
 
-    /// Whether a move for this cause must happen even if the store cannot be stopped in order.
+    /// Whether a move for `cause` must happen even if the store cannot be stopped cleanly.
     pub(super) fn must_move(&self, cx: &Context<'_>, cause: CauseKind) -> bool {
         let is_failing = self.status.ready.values().any(|ready| !ready)
-            || cx.node.networks.fault(cx.now, &self.networks).is_some();
+            || cx
+                .node
+                .networks
+                .lasting_fault(cx.now, &self.networks)
+                .is_some();
         cause.is_outage()
             || cause == CauseKind::Container
             || (cause == CauseKind::Disk && is_failing)
@@ -213,7 +230,9 @@ impl Service {
     }
 
     pub(super) fn operation(&self) -> Option<&Operation> {
-        self.running.as_ref().map(|(_, operation)| operation)
+        self.running_operation
+            .as_ref()
+            .map(|(_, operation)| operation)
     }
 
     pub(super) fn is_starting(&self) -> bool {
@@ -228,7 +247,9 @@ impl Service {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.running.is_none() && !self.disconnecting && self.eviction != Eviction::Running
+        self.running_operation.is_none()
+            && !self.disconnecting
+            && self.eviction != Eviction::Running
     }
 
     pub(super) fn may_stop(&self, now: Duration) -> bool {
@@ -242,39 +263,43 @@ impl Service {
     pub(super) fn retry_later(&mut self, now: Duration) {
         self.retry_at = now
             + if self.is_evicted() {
-                EVICTED_RETRY
+                EVICTED_STOP_RETRY_DELAY
             } else {
-                RETRY
+                RETRY_DELAY
             };
     }
 
-    /// Silencing ends whatever has kept the store busy, so the next stop can follow at once.
+    /// Shortens the pause after a failed stop. Silencing the containers ends whatever has kept the
+    /// store busy, so the next stop can follow almost at once.
     pub(super) fn retry_soon(&mut self, now: Duration) {
         if !self.is_evicted() {
-            self.retry_at = now + HURRIED_RETRY;
+            self.retry_at = now + URGENT_STOP_RETRY_DELAY;
         }
     }
 
+    /// Notes that the host has enforced `deadline`, unless that deadline has been replaced since.
     pub(super) fn confirm_off_network(&mut self, deadline: Duration) {
-        let before = self.off_network_for;
+        let before = self.confirmed_deadlines;
         let in_force = [self.deadlines.isolate, self.deadlines.silence];
-        for (confirmed, at) in self.off_network_for.iter_mut().zip(in_force) {
+        for (confirmed, at) in self.confirmed_deadlines.iter_mut().zip(in_force) {
             if at == Some(deadline) {
                 *confirmed = at;
             }
         }
-        if self.off_network_for != before {
+        if self.confirmed_deadlines != before {
             self.schedule.wake();
         }
     }
 
-    /// Whether the host has enforced [`Deadlines::isolate`], and whether [`Deadlines::silence`].
-    pub(super) fn enforced(&mut self) -> [bool; 2] {
+    /// Returns whether the host has enforced the current [`Deadlines::isolate`], and whether it has
+    /// enforced the current [`Deadlines::silence`].
+    pub(super) fn enforced_deadlines(&mut self) -> [bool; 2] {
         let in_force = [self.deadlines.isolate, self.deadlines.silence];
-        for (confirmed, at) in self.off_network_for.iter_mut().zip(in_force) {
+        for (confirmed, at) in self.confirmed_deadlines.iter_mut().zip(in_force) {
             confirmed.take_if(|confirmed| Some(*confirmed) != at);
         }
-        self.off_network_for.map(|confirmed| confirmed.is_some())
+        self.confirmed_deadlines
+            .map(|confirmed| confirmed.is_some())
     }
 
     pub(super) fn is_io_blocked(&self) -> bool {
@@ -288,12 +313,12 @@ impl Service {
     pub(super) fn unblock_stop(&mut self, cx: &mut Context<'_>) {
         self.schedule.wake_at(cx.now, self.retry_at);
         let has_failed_io = self.drbd.as_deref().is_some_and(Drbd::fails_all_io);
-        if self.is_io_blocked() && (has_failed_io || cx.now >= self.stop_fails_io_by) {
+        if self.is_io_blocked() && (has_failed_io || cx.now >= self.forced_stop_io_deadline) {
             self.evict(cx, "it cannot write, and has not stopped yet");
         }
     }
 
-    pub(super) fn begin(
+    pub(super) fn begin_operation(
         &mut self,
         cx: &mut Context<'_>,
         operation: Operation,
@@ -305,24 +330,25 @@ impl Service {
             self.status.set_state(AgentState::Starting, "starting");
         }
         if operation == Operation::ForceStop && self.is_io_blocked() {
-            self.stop_fails_io_by = cx.now + STOP_FAILS_IO;
+            self.forced_stop_io_deadline = cx.now + FORCED_STOP_IO_TIMEOUT;
         }
         let id = self.submit(cx, StoreJob::Operate(operation.clone(), reason));
-        // In a frozen store it does not even get as far as its plan.
+        // In a frozen file system a restart hangs before it reports any progress, so its job gets
+        // the container's stop time as its first deadline.
         if let Operation::Restart(name) = &operation
             && let Some(container) = self.resource.containers.iter().find(|c| c.name == *name)
         {
             cx.node
                 .jobs
-                .limit(id, cx.now.saturating_add(container.stop_within()));
+                .set_deadline(id, cx.now.saturating_add(container.stop_within()));
         }
-        (self.running, self.cancelled) = (Some((id, operation)), false);
+        (self.running_operation, self.cancelled) = (Some((id, operation)), false);
     }
 
     /// Cancels the running operation, unless it is a stop.
-    pub(super) fn interrupt(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn interrupt_operation(&mut self, cx: &mut Context<'_>) {
         if let Some((id, _)) = self
-            .running
+            .running_operation
             .as_ref()
             .filter(|_| !self.cancelled && !self.is_stopping())
         {
@@ -331,7 +357,7 @@ impl Service {
         }
     }
 
-    /// Begins a stop, or makes way for one.
+    /// Begins a stop. If no stop can begin yet, cancels any other running operation to make way.
     pub(super) fn step_down(
         &mut self,
         cx: &mut Context<'_>,
@@ -340,27 +366,28 @@ impl Service {
         reason: Option<String>,
     ) {
         if !self.may_stop(cx.now) {
-            return self.interrupt(cx);
+            return self.interrupt_operation(cx);
         }
         self.status
             .set_state(AgentState::Stopping, format!("stepping down: {why}"));
         let forced = forced || self.escalated || self.is_evicting();
-        // A forced stop may take the resource down.
-        self.wants_up |= forced;
+        // A forced stop may take the DRBD resource down, so the agent must bring it up again
+        // afterwards.
+        self.wants_drbd_up |= forced;
         let stop = if forced {
             Operation::ForceStop
         } else {
             Operation::Stop
         };
-        self.begin(cx, stop, reason);
+        self.begin_operation(cx, stop, reason);
     }
 
-    pub(super) fn finish(
+    pub(super) fn finish_operation(
         &mut self,
         cx: &mut Context<'_>,
         operation: Operation,
         result: JobResult,
-    ) -> Ended {
+    ) -> EndedOperation {
         if operation != Operation::Promote || result.is_err() {
             cx.node.start_slots.release(&self.name);
         }
@@ -368,10 +395,10 @@ impl Service {
             self.up_failed_at = result.is_err().then_some(cx.now);
         }
         match (&operation, &result) {
-            (Operation::Up, Ok(_)) => self.wants_up = false,
+            (Operation::Up, Ok(_)) => self.wants_drbd_up = false,
             (Operation::Start { .. }, Ok(_)) => {
                 self.clear_stuck();
-                self.flap_guard.serves();
+                self.flap_guard.note_service_running();
                 self.downtime.finish_start(cx.now, &mut self.status);
             }
             (Operation::Stop | Operation::ForceStop, Ok(_)) => self.end_eviction(),
@@ -382,29 +409,31 @@ impl Service {
         if kind == Some(FailureKind::NotBegun) && !self.cancelled {
             self.submit(cx, StoreJob::InterruptCommand { only_hung: true });
         }
-        // A refusal comes before the lock.
+        // An operation is refused before it takes the store's lock, so a refusal does not show that
+        // the lock is free.
         let had_lock = !matches!(kind, Some(FailureKind::NotBegun | FailureKind::Refused));
         self.lock_wait
             .take_if(|_| had_lock && operation != Operation::Examine);
-        self.hung = kind == Some(FailureKind::TimedOut);
-        (self.running, self.stop_fails_io_by) = (None, Duration::ZERO);
-        self.schedule.invalidate();
-        Ended {
+        self.last_operation_hung = kind == Some(FailureKind::TimedOut);
+        (self.running_operation, self.forced_stop_io_deadline) = (None, Duration::ZERO);
+        self.schedule.invalidate_readings();
+        EndedOperation {
             operation,
             cancelled: self.cancelled,
             result,
         }
     }
 
-    /// Notes that a start or a necessary stop has failed once more.
-    pub(super) fn keeps_failing(&mut self, now: Duration, why: &str) {
+    /// Notes that a start or a necessary stop has failed. After [`STUCK_AFTER`] of failures, the
+    /// store counts as stuck.
+    pub(super) fn note_start_or_stop_failure(&mut self, now: Duration, why: &str) {
         if now >= *self.failing_since.get_or_insert(now) + STUCK_AFTER {
-            self.stuck.get_or_insert_with(|| why.to_owned());
+            self.stuck_reason.get_or_insert_with(|| why.to_owned());
         }
     }
 
     pub(super) fn clear_stuck(&mut self) {
-        (self.stuck, self.failing_since) = (None, None);
+        (self.stuck_reason, self.failing_since) = (None, None);
     }
 
     pub(super) fn start_failed(&mut self, now: Duration, why: String) {
@@ -438,8 +467,8 @@ impl Service {
     /// Configures and connects the resource.
     pub(super) fn bring_up(&mut self, cx: &mut Context<'_>) {
         if self.is_idle() && !self.exiting && cx.now >= self.up_retry_at {
-            self.up_retry_at = cx.now + UP_RETRY;
-            self.begin(cx, Operation::Up, None);
+            self.up_retry_at = cx.now + DRBD_UP_RETRY_DELAY;
+            self.begin_operation(cx, Operation::Up, None);
         }
     }
 
@@ -449,7 +478,7 @@ impl Service {
         self.status.served_by = None;
         if let Some(disarmed) = self.status.disarmed.as_ref().filter(|_| manual) {
             self.status.set_state(AgentState::Manual, disarmed.line());
-        } else if self.wants_up {
+        } else if self.wants_drbd_up {
             self.status
                 .set_state(AgentState::Configuring, "bringing DRBD up");
             self.bring_up(cx);
@@ -465,7 +494,8 @@ impl Service {
         self.submit(cx, StoreJob::Disconnect(peer.to_owned()));
     }
 
-    /// Has the watchdog opened and, with `reset`, fire at that time.
+    /// Asks the host to open the watchdog, unless the placement turns it off. If `reset` is set,
+    /// the watchdog resets the node by that time.
     pub(super) fn use_watchdog(&mut self, timeout: Duration, reset: Option<Duration>) {
         let enabled = self.automatic().watchdog != Watchdog::Off;
         self.deadlines.watchdog_timeout = enabled.then_some(timeout);
@@ -477,8 +507,8 @@ impl Service {
     }
 
     /// Why the store must not start on this node.
-    pub(super) fn unavailable(&self, cx: &Context<'_>) -> Option<String> {
-        let node = cx.node.unavailable();
+    pub(super) fn why_unavailable(&self, cx: &Context<'_>) -> Option<String> {
+        let node = cx.node.why_unavailable();
         if node.is_some() || self.automatic().watchdog != Watchdog::Required {
             return node;
         }
@@ -491,8 +521,11 @@ impl Service {
         if self.status.served_by.as_deref() != node {
             self.status.served_by = node.map(str::to_owned);
             if let Some(node) = node {
-                self.former = self.peers.iter().find(|peer| *peer == node).cloned();
-                self.came_from = self.former.clone().or(self.came_from.take());
+                self.former_active_peer = self.peers.iter().find(|peer| *peer == node).cloned();
+                self.last_active_peer = self
+                    .former_active_peer
+                    .clone()
+                    .or(self.last_active_peer.take());
             }
         }
         self.downtime.observe(now, node.is_some());
@@ -514,7 +547,7 @@ impl Service {
     }
 
     pub(super) fn report_running(&mut self) {
-        let Some(why) = &self.degraded else {
+        let Some(why) = &self.degraded_reason else {
             return self.status.set_active();
         };
         let text = format!(
@@ -525,16 +558,17 @@ impl Service {
     }
 
     /// Tries to stop an evicted store.
-    pub(super) fn clean_up(&mut self, cx: &mut Context<'_>, reason: Option<String>) {
+    pub(super) fn stop_if_evicted(&mut self, cx: &mut Context<'_>, reason: Option<String>) {
         if self.is_evicted() {
             self.step_down(cx, "it was evicted", true, reason);
             let text = "the store was evicted from this node, and waits for its processes to exit or for a reboot";
             self.status.set_state(AgentState::Stopping, text);
-            self.degraded = None;
+            self.degraded_reason = None;
         }
     }
 
-    /// The reason for a start while peers are disconnected.
+    /// The reason to record for a start if a peer is disconnected, which makes the start a
+    /// failover.
     pub(super) fn failover_reason(&self) -> Option<String> {
         let drbd = self.drbd.as_ref()?;
         let peers = self.peers.iter().map(String::as_str);

@@ -1,4 +1,12 @@
 //! One supervised store: its engine, and the recovery that is the same for both engines.
+//!
+//! Every step, with or without a reading of DRBD, ends in [`Store::end_step`], which passes changed
+//! deadlines to the host. The host enforces the deadlines that it was last given. A step that
+//! skipped the update would let healthy containers be killed, or let a node that has lost the store
+//! keep answering clients.
+//!
+//! The watchdog's deadline is lifted for an eviction only after the eviction has succeeded. Until
+//! then, a reset may be the only way to keep this node from answering beside its successor.
 
 mod failback;
 mod handshake;
@@ -18,22 +26,23 @@ use tracing::{info, warn};
 
 use super::engine::Engine;
 use super::etcd::EtcdEngine;
-use super::node::{Asker, Context, RETRY, TICK, next_multiple};
+use super::node::{Context, EtcdRequester, MAX_READING_INTERVAL, RETRY_DELAY, next_multiple};
 use super::quorum::QuorumEngine;
 use super::service::{CauseKind, Service};
 use crate::host::{
     ClientId, Deadlines, EngineSetup, FailureKind, JobResult, Operation, StateFile, StopReason,
     StoreJob, StoreReading, StoreSetup,
 };
-use handshake::Handshake;
+use handshake::BitmapExchangeWatch;
 use health::Health;
-use ladder::Ladder;
+use ladder::RecoveryLadder;
 use relocation::Relocation;
 
 /// How long DRBD may be unreadable before the status says so.
 const UNREADABLE_AFTER: Duration = Duration::from_secs(5);
 
-/// How long a store may take to move when the agent stops. The unit waits for longer.
+/// How long a store may take to move when the agent stops. The systemd unit's stop timeout is
+/// longer.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) struct Store {
@@ -41,14 +50,15 @@ pub(super) struct Store {
     engine: Box<dyn Engine>,
     health: Health,
     relocation: Relocation,
-    ladder: Ladder,
-    handshake: Handshake,
+    ladder: RecoveryLadder,
+    handshake: BitmapExchangeWatch,
     drain_until: Option<Duration>,
     /// The active peer that this standby has noted in its ledger.
     recorded_owner: Option<String>,
-    record_owner_at: Duration,
-    published: ResourceStatus,
-    enforced: Option<Deadlines>,
+    record_owner_retry_at: Duration,
+    published_status: ResourceStatus,
+    /// The deadlines that were last passed to the host.
+    host_deadlines: Option<Deadlines>,
 }
 
 impl Store {
@@ -65,28 +75,29 @@ impl Store {
             engine,
             health: Health::new(index),
             relocation: Relocation::new(&service),
-            ladder: Ladder::default(),
-            handshake: Handshake::default(),
+            ladder: RecoveryLadder::default(),
+            handshake: BitmapExchangeWatch::default(),
             drain_until: None,
             recorded_owner: None,
-            record_owner_at: Duration::ZERO,
-            published: service.status.clone(),
-            enforced: None,
+            record_owner_retry_at: Duration::ZERO,
+            published_status: service.status.clone(),
+            host_deadlines: None,
             service,
         }
     }
 
     pub(super) fn reload(&mut self, cx: &mut Context<'_>, setup: &StoreSetup) -> bool {
         let (old, new) = (&self.service.resource, &setup.resource);
-        // The running containers could no longer be found.
-        let moved = self.service.primary && (old.mount != new.mount || old.lxcpath != new.lxcpath);
-        if moved || !self.engine.reload(&setup.engine) {
+        // With another mount point or lxcpath, the running containers could no longer be found.
+        let paths_changed =
+            self.service.primary && (old.mount != new.mount || old.lxcpath != new.lxcpath);
+        if paths_changed || !self.engine.reload(&setup.engine) {
             return false;
         }
         self.service.setup_fault.clone_from(&setup.fault);
         if self.service.resource != setup.resource {
             info!(resource = %self.service.name, "the placement was reloaded");
-            self.service.apply(setup, cx.me());
+            self.service.apply_setup(setup, cx.me());
             self.health.reset();
             self.relocation = Relocation::new(&self.service);
             self.publish(cx);
@@ -94,7 +105,8 @@ impl Store {
         true
     }
 
-    /// Releases what the store holds on the node, unless it is still needed.
+    /// Releases the store's deadlines and its place in the etcd session. Returns `false`, and
+    /// releases nothing, while an operation runs or the agent is responsible for active containers.
     pub(super) fn retire(&mut self, cx: &mut Context<'_>) -> bool {
         let service = &self.service;
         let is_serving = service.primary && !service.resource.containers.is_empty();
@@ -102,7 +114,7 @@ impl Store {
             return false;
         }
         cx.host.set_deadlines(&service.name, Deadlines::default());
-        if let Some(session) = self.session() {
+        if let Some(session) = self.etcd_session() {
             cx.session(session).remove(&service.name);
         }
         true
@@ -112,18 +124,21 @@ impl Store {
         &mut self,
         cx: &mut Context<'_>,
         reading: Option<&StoreReading>,
-        age: Duration,
+        reading_age: Duration,
     ) {
         let service = &mut self.service;
-        service.schedule.begin_step(next_multiple(cx.now, TICK));
+        service
+            .schedule
+            .begin_step(next_multiple(cx.now, MAX_READING_INTERVAL));
         service.drbd = reading.map(|reading| reading.drbd.clone());
         self.set_role(reading.is_some_and(|reading| reading.drbd.role == Role::Primary));
         let service = &mut self.service;
         match reading {
             Some(reading) => {
-                // A running stop may be about to take the resource down.
-                service.wants_up &= !service.is_idle();
-                self.engine.reconcile(service, cx, reading, age);
+                // The resource is up, but `wants_drbd_up` stays set while an operation runs,
+                // because a stop may be about to take the resource down.
+                service.wants_drbd_up &= !service.is_idle();
+                self.engine.reconcile(service, cx, reading, reading_age);
             }
             None => self.engine.reconcile_down(service, cx),
         }
@@ -158,7 +173,7 @@ impl Store {
             self.health.reset();
         }
         if !primary {
-            service.degraded = None;
+            service.degraded_reason = None;
             service.clear_stuck();
         }
     }
@@ -171,7 +186,8 @@ impl Store {
         self.is_armed() && self.service.automatic().failed_probes > 0
     }
 
-    /// The first rungs of recovery: detach a disk, restart a container, switch over.
+    /// Runs the first rungs of the recovery ladder: detach a disk, restart a container, switch
+    /// over.
     fn recover(&mut self, cx: &mut Context<'_>) {
         let (armed, monitored) = (self.is_armed(), self.is_monitored());
         let (service, engine) = (&mut self.service, &mut *self.engine);
@@ -188,29 +204,33 @@ impl Store {
             && service.is_idle()
             && !service.escalated
             && !service.is_evicting()
-            && cx.node.stopping.is_none();
+            && cx.node.stop_reason.is_none();
         if settled && monitored {
             self.health.watch_containers(service, engine, cx);
         } else {
-            self.health.pause_containers(service);
+            self.health.pause_container_probes(service);
         }
         let mut healthy = false;
         if settled && service.is_idle() {
             match self.health.fault(service, cx) {
-                // The containers' health decides how hard the next attempt tries.
+                // After a failed switchover for a disk fault, wait for a fresh health check. Its
+                // result decides whether the next attempt may use force.
                 Some(cause)
                     if cause.kind == CauseKind::Disk
                         && service.switchover_error.is_some()
-                        && !self.health.is_fresh => {}
-                Some(cause) => self.relocation.escape(service, engine, cx, cause),
-                None if self.health.follow_stall(service, cx) => {}
-                None => (healthy, service.degraded, service.lock_wait) = (true, None, None),
+                        && !self.health.has_fresh_container_probe => {}
+                Some(cause) => self
+                    .relocation
+                    .move_away_from_fault(service, engine, cx, cause),
+                None if self.health.handle_stalling_peer(service, cx) => {}
+                None => (healthy, service.degraded_reason, service.lock_wait) = (true, None, None),
             }
         }
         self.relocation.fail_back(service, engine, cx, healthy);
     }
 
-    /// Keeps a standby's ledger up to date, because no operation runs there when the store moves.
+    /// Notes the active peer in a standby's ledger. No operation runs on a standby when the store
+    /// moves between other nodes, so nothing else would update that ledger.
     fn record_owner(&mut self, cx: &mut Context<'_>) {
         let status = &self.service.status;
         let peer = status
@@ -219,7 +239,7 @@ impl Store {
             .filter(|node| status.decides && *node != cx.me());
         if peer != self.recorded_owner.as_ref()
             && self.service.is_idle()
-            && cx.now >= self.record_owner_at
+            && cx.now >= self.record_owner_retry_at
         {
             self.recorded_owner = peer.cloned();
             if let Some(peer) = peer {
@@ -232,13 +252,13 @@ impl Store {
         let service = &mut self.service;
         self.ladder.step(service, &mut *self.engine, cx);
         service.continue_eviction(cx);
-        if let Some(reason) = cx.node.stopping.filter(|_| !service.exiting) {
+        if let Some(reason) = cx.node.stop_reason.filter(|_| !service.exiting) {
             service.exiting = reason == StopReason::Restart
                 || cx.now >= *self.drain_until.get_or_insert(cx.now + DRAIN_TIMEOUT)
                 || self.engine.drain(service, cx, reason);
         }
-        self.engine.report(service, cx);
-        let runs = |peer: &String| (peer.clone(), self.engine.peer_runs(service, cx, peer));
+        self.engine.finish_step(service, cx);
+        let runs = |peer: &String| (peer.clone(), self.engine.peer_agent_runs(service, cx, peer));
         let runs = BTreeMap::from_iter(service.peers.iter().map(runs));
         service.report_heartbeats(cx, |peer| runs[peer]);
         service.save_flap_counts(cx);
@@ -252,7 +272,7 @@ impl Store {
         deadlines.reset.take_if(|_| service.is_evicted());
         deadlines.lacks_etcd = service.status.engine.is_some();
         deadlines.needs_standby = service.needs_standby(cx.me());
-        if self.enforced.replace(deadlines) != Some(deadlines) {
+        if self.host_deadlines.replace(deadlines) != Some(deadlines) {
             cx.host.set_deadlines(&service.name, deadlines);
         }
         self.publish(cx);
@@ -262,7 +282,7 @@ impl Store {
         let Service {
             status,
             flap_guard,
-            degraded,
+            degraded_reason,
             setup_fault,
             ..
         } = &mut self.service;
@@ -270,25 +290,26 @@ impl Store {
             status.unprotected.clone_from(setup_fault);
         }
         status.held = flap_guard
-            .why(cx.now)
-            .or(degraded.as_deref())
+            .pause_reason(cx.now)
+            .or(degraded_reason.as_deref())
             .map(str::to_owned);
         if status.served_by.as_deref() != Some(cx.me()) {
             status.ready.clear();
         }
         status.set_watchdog(cx.host.watchdog());
-        if *status == self.published {
+        if *status == self.published_status {
             return;
         }
-        if status.text != self.published.text {
-            let (resource, from, to) = (&status.resource, self.published.state, status.state);
+        if status.text != self.published_status.text {
+            let (resource, from, to) =
+                (&status.resource, self.published_status.state, status.state);
             if status.held.is_some() || to == AgentState::Unknown {
                 warn!(%resource, ?from, ?to, "{}", status.description());
             } else {
                 info!(%resource, ?from, ?to, "{}", status.description());
             }
         }
-        self.published.clone_from(status);
+        self.published_status.clone_from(status);
         cx.host.publish(status);
     }
 
@@ -309,7 +330,7 @@ impl Store {
                     }
                     _ => {}
                 }
-                let ended = service.finish(cx, operation, result);
+                let ended = service.finish_operation(cx, operation, result);
                 self.engine.operation_ended(service, cx, ended);
             }
             StoreJob::ProbeContainers => self.health.containers_probed(service, cx.now, result),
@@ -321,17 +342,17 @@ impl Store {
                 }
             }
             StoreJob::Save(StateFile::DiskFailed(is_set)) => {
-                service.disk_marker.saved(cx.now, is_set, &result);
+                service.disk_marker.save_ended(cx.now, is_set, &result);
                 service.schedule.wake();
             }
             StoreJob::Detach => self.health.detach_ended(service, result),
             StoreJob::CheckSwitchover(to) => self.relocation.failback_checked(service, &to, result),
             StoreJob::RecordOwner(_) if result.is_err() => {
-                (self.recorded_owner, self.record_owner_at) = (None, cx.now + RETRY);
+                (self.recorded_owner, self.record_owner_retry_at) = (None, cx.now + RETRY_DELAY);
             }
             StoreJob::Disconnect(peer) => {
                 service.disconnecting = false;
-                service.schedule.invalidate();
+                service.schedule.invalidate_readings();
                 if let Err(failure) = result {
                     warn!(resource = %service.name, "cannot reset the connection to {peer}: {}", failure.why);
                 }
@@ -349,7 +370,7 @@ impl Store {
         }
     }
 
-    pub(super) fn request(
+    pub(super) fn handle_request(
         &mut self,
         cx: &mut Context<'_>,
         client: ClientId,
@@ -358,19 +379,19 @@ impl Store {
         let service = &mut self.service;
         match request {
             AgentRequest::Resume { .. } => cx.host.respond(client, AgentResponse::Done {}),
-            _ => self.engine.request(service, cx, client, request)?,
+            _ => self.engine.handle_request(service, cx, client, request)?,
         }
         if matches!(
             request,
             AgentRequest::Resume { .. } | AgentRequest::Takeover { .. }
         ) {
             service.flap_guard.resume();
-            service.degraded = None;
-            self.health.resume();
+            service.degraded_reason = None;
+            self.health.reset_with_backoff();
             self.relocation.retry_now();
             self.engine.clear_failed_nodes(service, cx);
         }
-        service.schedule.reread();
+        service.schedule.request_reading();
         Ok(())
     }
 
@@ -379,17 +400,17 @@ impl Store {
         self.service.schedule.wake();
     }
 
-    pub(super) fn etcd_event(&mut self, cx: &mut Context<'_>, event: Event<Asker>) {
-        self.engine.etcd_event(&mut self.service, cx, event);
+    pub(super) fn handle_etcd_event(&mut self, cx: &mut Context<'_>, event: Event<EtcdRequester>) {
+        self.engine.handle_etcd_event(&mut self.service, cx, event);
     }
 
     pub(super) fn peer_fenced(&mut self, peer: &str, revision: Revision) {
         self.engine.peer_fenced(&mut self.service, peer, revision);
-        self.service.schedule.invalidate();
+        self.service.schedule.invalidate_readings();
     }
 
-    pub(super) fn session(&self) -> Option<usize> {
-        self.engine.session()
+    pub(super) fn etcd_session(&self) -> Option<usize> {
+        self.engine.etcd_session()
     }
 
     pub(super) fn needs_local_state(&self, now: Duration) -> bool {
@@ -403,7 +424,7 @@ impl Store {
     }
 
     pub(super) fn log_exit(&self) {
-        let text = match (self.service.primary, self.session()) {
+        let text = match (self.service.primary, self.etcd_session()) {
             (true, Some(_)) => {
                 "remains active without failover-agent. If the replication link fails, I/O is \
                  suspended here and the peer takes over"

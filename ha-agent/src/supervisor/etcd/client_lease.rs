@@ -1,34 +1,39 @@
-//! Rule 10: the promise to be off the network soon after losing both the peer and etcd, and the use of the peer's promise.
+//! The client lease (rule 10): a node's promise to take its containers off the network soon after
+//! it has lost both its peer and etcd. The peer relies on the promise to take over sooner.
 //!
-//! A node keeps a promise before it publishes it, and until it has read that it is withdrawn. Otherwise its peer could
-//! serve beside it.
+//! A node must keep a promise from before it publishes it until it has read from etcd that the
+//! promise is withdrawn. [`EtcdEngine::isolation_deadline`] therefore uses the shorter of the
+//! offered and the published client lease. Otherwise the peer could start the service while this
+//! node still answers clients.
 
 use std::time::Duration;
 
 use ha_arbiter::{Agent, Answer, Config, Nodes, Request, Silence};
 use ha_failover::facts::{Disk, Drbd};
 
-use super::state::{EtcdEngine, Phase};
-use crate::supervisor::node::{Asker, Context, TICK};
+use super::state::{EtcdEngine, ServicePhase};
+use crate::supervisor::node::{Context, EtcdRequester, MAX_READING_INTERVAL};
 use crate::supervisor::service::Service;
 
 /// How long before the end of the client lease the containers leave the network.
-const MARGIN: Duration = Duration::from_secs(1);
+const ISOLATION_LEAD_TIME: Duration = Duration::from_secs(1);
 
-/// After an outage, each node reaches etcd again within this time of the other.
+/// The longest head start that the owner gets after an outage of etcd. Both nodes reach etcd again
+/// within this time of each other.
 const LONGEST_HEAD_START: Duration = Duration::from_secs(7);
 
-/// When etcd last answered, and how much of a head start its last outage has earned the owner.
+/// When etcd last answered, and until when the owner has a head start after etcd's last outage.
 #[derive(Default)]
-pub(super) struct Reachability {
+pub(super) struct EtcdReachability {
     answered_at: Option<Duration>,
     head_start_until: Duration,
 }
 
-impl Reachability {
+impl EtcdReachability {
     pub(super) fn note_answer(&mut self, now: Duration, timing: &Config) {
         let gap = now.saturating_sub(self.answered_at.replace(now).unwrap_or(now));
-        // A slow etcd leaves a short gap before every answer, which must not put off a takeover for ever.
+        // A slow etcd leaves a short gap before every answer. Soon after a head start, only a
+        // longer gap earns another, or a takeover could be put off for ever.
         let is_recent = !self.head_start_until.is_zero()
             && now < self.head_start_until + 2 * LONGEST_HEAD_START;
         let allowance = if is_recent {
@@ -36,12 +41,13 @@ impl Reachability {
         } else {
             Duration::ZERO
         };
-        if gap > timing.renew + allowance + TICK {
+        if gap > timing.renew + allowance + MAX_READING_INTERVAL {
             self.head_start_until = (now + gap.min(LONGEST_HEAD_START)).max(self.head_start_until);
         }
     }
 
-    /// Whether etcd has returned so recently that the peer may not have reached it yet, or corrected its notes.
+    /// Whether etcd has returned so recently that the peer may not have reached it yet, or may not
+    /// have updated its notes.
     pub(super) fn has_just_returned(&self, now: Duration) -> bool {
         now < self.head_start_until
     }
@@ -51,15 +57,17 @@ impl EtcdEngine {
     /// The configured client lease, if this node can keep it without interrupting a healthy service.
     pub(super) fn offered_client_lease(&self, service: &Service) -> Option<Duration> {
         let (length, timing) = (service.automatic().client_lease, &self.timing);
-        // The connection alone must renew it while etcd is down.
-        let fits = timing.notices_loss? + 2 * TICK + MARGIN <= length
+        // While etcd is down, the DRBD connection alone must renew the client lease in time.
+        let fits = timing.notices_loss? + 2 * MAX_READING_INTERVAL + ISOLATION_LEAD_TIME <= length
             && length + timing.stop + timing.margin <= timing.lease;
-        // That hook takes something off the network that is not in a container.
+        // A `deactivate` hook takes something off the network that is outside the containers, so
+        // isolating the containers would not keep the promise.
         let has_hook = service.resource.hooks.deactivate.is_some();
         (fits && service.peers.len() == 1 && !has_hook).then_some(length)
     }
 
-    /// The same, with a warning whenever a configured one ceases to fit.
+    /// Returns [`Self::offered_client_lease`], and logs a warning whenever a configured client
+    /// lease becomes unusable.
     pub(super) fn client_lease_to_publish(&mut self, service: &Service) -> Option<Duration> {
         let offered = self.offered_client_lease(service);
         let is_ignored = offered.is_none() && !service.automatic().client_lease.is_zero();
@@ -73,30 +81,32 @@ impl EtcdEngine {
         offered
     }
 
-    fn promise_of(&self, node: &str) -> Option<Duration> {
+    fn published_client_lease(&self, node: &str) -> Option<Duration> {
         let millis = self.notes.nodes.get(node)?.client_lease_ms;
         millis.map(Duration::from_millis)
     }
 
     /// When the containers must leave the network.
     pub(super) fn isolation_deadline(&self, service: &Service) -> Option<Duration> {
-        let published = self.promise_of(self.name(self.setup.me));
+        let published = self.published_client_lease(self.node_name(self.setup.me));
         let length = self
             .offered_client_lease(service)
             .into_iter()
             .chain(published)
             .min()?;
-        Some(self.machine.as_ref()?.renewed() + length.saturating_sub(MARGIN))
+        Some(self.state_machine.as_ref()?.renewed() + length.saturating_sub(ISOLATION_LEAD_TIME))
     }
 
-    /// Tells the machine what it needs for this rule before a poll.
+    /// Tells the state machine about this node's client lease and the peer's. Call it before each
+    /// poll.
     pub(super) fn report_client_leases(
         &self,
         machine: &mut Agent,
         service: &Service,
         cx: &mut Context<'_>,
     ) {
-        // Killed containers have nothing to wait for, and without an agent nothing would reconnect isolated ones.
+        // This node may wait in isolation only if the service can continue afterwards. Killed
+        // containers cannot, and once the agent has exited nothing would reconnect isolated ones.
         let may_wait = !service.silenced && !self.draining;
         machine.set_leaves_network(may_wait && self.isolation_deadline(service).is_some());
         let session = cx.session(self.setup.session);
@@ -106,7 +116,7 @@ impl EtcdEngine {
             Some(Silence::new(
                 revision,
                 session.heard(peer)?,
-                self.promise_of(peer)?,
+                self.published_client_lease(peer)?,
             ))
         };
         let is_wanted = !service.automatic().client_lease.is_zero();
@@ -115,25 +125,27 @@ impl EtcdEngine {
         machine.report_silence(silence().filter(|_| is_wanted));
     }
 
-    /// Only a read after the takeover of the record shows the former owner's last renewal.
+    /// Reads etcd again after this node has taken the record. Only such a read is sure to show the
+    /// former owner's last renewal, from which its client lease counts.
     pub(super) fn read_after_takeover(
         &self,
         service: &Service,
         cx: &mut Context<'_>,
         answer: Answer,
     ) {
-        let is_promised = |peer: &String| self.promise_of(peer).is_some();
+        let is_promised = |peer: &String| self.published_client_lease(peer).is_some();
         if matches!(answer, Answer::Acquired(..)) && service.peers.iter().any(is_promised) {
-            self.ask(service, cx, Asker::Store(cx.now), Request::Observe);
+            self.ask_etcd(service, cx, EtcdRequester::Store(cx.now), Request::Observe);
         }
     }
 
-    /// Whether a disconnected owner gets time to reach etcd, because it may be waiting with its containers running.
+    /// Whether this node delays its takeover because etcd has only just returned. The disconnected
+    /// owner may be waiting with its containers running, and gets time to reach etcd first.
     pub(super) fn gives_head_start(&self, service: &Service, now: Duration) -> bool {
         !service.automatic().client_lease.is_zero()
             && self.reachability.has_just_returned(now)
             && self.view.connected.is_empty()
-            && self.proved_in != self.seen().map(|seen| seen.revision)
+            && self.evidence_revision != self.seen_record().map(|seen| seen.revision)
     }
 
     /// The disconnected peers that DRBD has marked as Outdated, which keeps them from taking over.
@@ -145,13 +157,15 @@ impl EtcdEngine {
         if marked != self.marked_outdated.0 {
             self.marked_outdated = (marked, now);
         }
-        // Until the record was written for a start, that mark may be from before another owner.
-        // A foreign fence-peer handler can also set it, so this node must know that it had none then.
-        let counts = self.phase != Phase::Stopped
-            && !self.loses_writes
+        // Until this node has written the record for a start, an Outdated mark may date from before
+        // another node was the owner. A foreign fence-peer handler can set the mark too, so this
+        // node must know that it had no such handler when the mark appeared.
+        let mark_is_trusted = self.phase != ServicePhase::Stopped
+            && !self.may_lose_writes
             && self.knew_fence_setup(self.marked_outdated.1);
         #[cfg(test)]
-        let counts = counts && !crate::sim::regression::Regression::DepartedPeerIsRival.is_active();
-        if counts { marked } else { Nodes::NONE }
+        let mark_is_trusted =
+            mark_is_trusted && !crate::sim::regression::Regression::DepartedPeerIsRival.is_active();
+        if mark_is_trusted { marked } else { Nodes::NONE }
     }
 }

@@ -1,4 +1,13 @@
 //! The deadlines that keep this node from being a second active node.
+//!
+//! A peer may start the service when this node's lease has ended, so this node must stop answering
+//! clients before then. While it is Primary, it gives the host up to three deadlines: `isolate`
+//! takes the containers off the network, `silence` kills them, and `reset` lets the watchdog reset
+//! the node. The host enforces them even if the supervisor stalls.
+//!
+//! While the lease is in force, `silence` or `reset` is lifted only after the host has confirmed
+//! that the containers are off the network. The one delay is at the agent's start, while the state
+//! machine asks etcd about a lease that has already ended.
 
 use std::time::Duration;
 
@@ -7,40 +16,51 @@ use ha_failover::agent::AgentState;
 use ha_failover::facts::Drbd;
 use ha_failover::placement::Watchdog;
 
-use super::state::{EtcdEngine, Phase, Urgency};
+use super::state::{EtcdEngine, ServicePhase, StopUrgency};
 use crate::host::Operation;
 use crate::supervisor::kernel;
 use crate::supervisor::service::Service;
 
 /// How long before the end of the lease the containers are silenced.
-const SILENCING: Duration = Duration::from_secs(1);
+const SILENCE_LEAD_TIME: Duration = Duration::from_secs(1);
 
-/// The age of a reading that the margin covers, and the time in which it can feed the watchdog.
-const SLACK: Duration = Duration::from_millis(500);
+/// The age of a reading of DRBD that the lease's margin covers. The watchdog's timeout also leaves
+/// this much time to feed it after a reading.
+const READING_AGE_ALLOWANCE: Duration = Duration::from_millis(500);
 
 impl EtcdEngine {
-    /// Takes the settings that the protocol relies on from the kernel.
-    pub(super) fn follow_kernel(&mut self, now: Duration, drbd: &Drbd, age: Duration) {
+    /// Updates the failure detection time, on which rule 5 relies, from the kernel's settings.
+    pub(super) fn update_timing_from_kernel(
+        &mut self,
+        now: Duration,
+        drbd: &Drbd,
+        reading_age: Duration,
+    ) {
         let configured = &self.setup.config;
-        self.lag = age.saturating_sub(SLACK);
+        self.reading_lag = reading_age.saturating_sub(READING_AGE_ALLOWANCE);
         if let Some(detection) = drbd.notices_within {
-            self.timing = kernel::timing(configured, detection);
+            self.timing = kernel::timing_with_detection(configured, detection);
             if drbd.connected() {
-                self.connected_at = self.connected_at.max(now.saturating_sub(detection + age));
+                self.connected_at = self
+                    .connected_at
+                    .max(now.saturating_sub(detection + reading_age));
             }
         }
-        // A connection then no longer shows that no peer is Primary.
+        // With `allow-two-primaries`, a connection no longer proves that the peer is not Primary,
+        // so rule 5 does not apply.
         self.timing.notices_loss.take_if(|_| drbd.two_primaries);
     }
 
     pub(super) fn set_deadlines(&mut self, service: &mut Service, now: Duration) {
         service.deadlines.renewed = self
-            .machine
+            .state_machine
             .as_ref()
             .map(Agent::renewed)
             .filter(|at| !at.is_zero());
-        // A deleted record does not show that no peer has taken over, so isolation then lasts while I/O is suspended.
-        let stays_isolated = self.machine.is_none() && self.is_isolated && service.is_io_blocked();
+        // A peer may have taken over before the record was deleted, so the containers stay isolated
+        // for as long as I/O is suspended.
+        let stays_isolated =
+            self.state_machine.is_none() && self.is_isolated && service.is_io_blocked();
         let isolate = if stays_isolated {
             service.deadlines.isolate
         } else {
@@ -49,18 +69,19 @@ impl EtcdEngine {
         service.deadlines.isolate = isolate;
         self.is_isolated = isolate.is_some_and(|at| now >= at);
         service.status.isolated = self.is_isolated;
-        let is_waiting = self.phase == Phase::Running && self.urgency == Urgency::None;
+        let is_waiting =
+            self.phase == ServicePhase::Running && self.stop_urgency == StopUrgency::None;
         if self.is_isolated && is_waiting && !stays_isolated {
             let text = "neither the peer nor etcd answers, so the containers are off the network until one does";
             service.status.set_state(AgentState::Waiting, text);
         }
         let timeout = watchdog_timeout(&self.timing);
         let machine = self
-            .machine
+            .state_machine
             .as_ref()
             .filter(|m| service.primary && !m.is_confirming(now));
         let Some(until) = machine.map(Agent::until) else {
-            self.urgency = Urgency::None;
+            self.stop_urgency = StopUrgency::None;
             service.clear_deadlines();
             let needed = service.automatic().watchdog == Watchdog::Required
                 || service.operation() == Some(&Operation::Promote);
@@ -69,19 +90,20 @@ impl EtcdEngine {
             return;
         };
         service.use_watchdog(timeout, Some(until));
-        // A peer waits a whole lease after losing its connection to a Primary. Until then a clean
-        // stop can continue.
+        // A peer waits a whole lease after losing its connection to a Primary. Until that wait
+        // ends, a clean stop can continue and the containers need not be killed.
         let by_connection =
             self.connected_at + self.timing.lease.saturating_sub(self.timing.margin);
-        service.deadlines.silence = Some(match self.urgency {
-            Urgency::Now => Duration::ZERO,
-            _ => until.max(by_connection).saturating_sub(SILENCING),
+        service.deadlines.silence = Some(match self.stop_urgency {
+            StopUrgency::Now => Duration::ZERO,
+            _ => until.max(by_connection).saturating_sub(SILENCE_LEAD_TIME),
         });
-        let [is_isolated, is_killed] = service.enforced();
-        if is_isolated && self.urgency == Urgency::None {
+        let [is_isolated, is_killed] = service.enforced_deadlines();
+        if is_isolated && self.stop_urgency == StopUrgency::None {
             service.deadlines.silence = None;
         }
-        // A reset would silence nothing more. A store that cannot write is evicted if it does not stop.
+        // The containers are already off the network, so a reset would gain nothing. A store that
+        // cannot write is evicted if it does not stop.
         let has_hook = service.resource.hooks.deactivate.is_some();
         if is_isolated || (is_killed && service.is_io_blocked() && !has_hook) {
             service.deadlines.reset = None;
@@ -89,12 +111,13 @@ impl EtcdEngine {
     }
 }
 
-/// What is left of a lease after two renewals, or the connection to the peers, have failed.
+/// The watchdog's timeout: the time left of a lease after two renewals have failed, or after DRBD
+/// has detected a lost connection, whichever takes longer.
 fn watchdog_timeout(config: &Config) -> Duration {
     let renewals = 2 * (config.renew + config.patience);
     let connection = config
         .notices_loss
-        .map_or(Duration::ZERO, |loss| loss + SLACK);
+        .map_or(Duration::ZERO, |loss| loss + READING_AGE_ALLOWANCE);
     let left = config.lease.saturating_sub(config.margin);
     Duration::from_secs(left.saturating_sub(renewals.max(connection)).as_secs())
 }

@@ -1,35 +1,45 @@
-//! Brings a failed peer back after a failover: fences it if it still hangs, and switches it on again.
+//! Brings a failed peer back after a failover: fences it if it still hangs, and switches it on
+//! again.
+//!
+//! The failover does not depend on this module, so a peer is left alone when in doubt. A peer that
+//! is connected, or has written to etcd since the failover, is not fenced, and a disarmed agent
+//! switches no node off or on.
 
 use std::time::Duration;
 
 use ha_arbiter::Node;
 use ha_failover::placement::Fence;
 
-use super::state::{EtcdEngine, Phase};
+use super::state::{EtcdEngine, ServicePhase};
 use crate::host::PowerAction;
 use crate::supervisor::node::Context;
 use crate::supervisor::service::Service;
 
-/// A fenced node is switched on after this time even if no service runs. It may be what etcd lacks for its majority.
-const LONGEST_OFF: Duration = Duration::from_secs(60);
+/// A fenced node is switched on after this time even if no service runs, because etcd may need that
+/// node for its majority.
+const MAX_POWER_OFF_TIME: Duration = Duration::from_secs(60);
 
-/// After this time somebody may be working on the machine, so a device that has failed until then is not tried again.
-const LAST_ATTEMPT: Duration = Duration::from_secs(600);
+/// After this time the agent stops trying to switch a fenced node on, because somebody may be
+/// working on the machine by then.
+const POWER_ON_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 pub(super) struct FailedPeer {
-    /// The former owner, if it was replaced without evidence, and when.
+    /// The former owner and the time of the failover, if this node took over without evidence that
+    /// the former owner was off.
     unfenced: Option<(Node, Duration)>,
-    /// Since when this process knows of a node to switch on.
+    /// Since when this process has known of a fenced node that is to be switched on.
     off_since: Option<Duration>,
 }
 
 impl EtcdEngine {
-    /// Call it when the service starts here.
-    pub(super) fn note_unfenced(&mut self, service: &Service, now: Duration) {
-        // A node that this process has never seen active is booting too, after a power cut.
+    /// Notes the former owner for late fencing if this node takes over without evidence. Call it
+    /// when the service starts on this node.
+    pub(super) fn note_unfenced_owner(&mut self, service: &Service, now: Duration) {
+        // A former owner that this process has never seen active is not fenced: after a power cut
+        // it is booting, as this node was.
         let is_due = self.evidence.is_none()
-            && service.came_from.is_some()
+            && service.last_active_peer.is_some()
             && service.resource.fence != Fence::Operator
             && !service.automatic().client_lease.is_zero();
         let former = self.taken_from.filter(|_| is_due);
@@ -43,7 +53,10 @@ impl EtcdEngine {
             return;
         }
         if service.automatic().power_on && service.resource.fence.can_power_on() {
-            service.flap_guard.fenced().insert(peer.to_owned());
+            service
+                .flap_guard
+                .nodes_to_switch_on()
+                .insert(peer.to_owned());
         }
     }
 
@@ -51,43 +64,51 @@ impl EtcdEngine {
         if self.notes.disarmed.is_some() {
             self.failed_peer.unfenced = None;
         }
-        self.fence_late(service, cx);
-        self.switch_on(service, cx);
+        self.fence_after_failover(service, cx);
+        self.switch_on_fenced_peer(service, cx);
     }
 
-    /// One attempt only: a device that returns later may do so with a node that is booting.
-    fn fence_late(&mut self, service: &Service, cx: &mut Context<'_>) {
+    /// Fences a former owner that has stayed silent since the failover. There is only one attempt,
+    /// because a fence device that answers later may have regained power together with a node that
+    /// is now booting.
+    fn fence_after_failover(&mut self, service: &Service, cx: &mut Context<'_>) {
         let Some((node, replaced_at)) = self.failed_peer.unfenced else {
             return;
         };
-        let name = self.name(node).to_owned();
+        let name = self.node_name(node).to_owned();
         let heard = cx.session(self.setup.session).heard(&name);
         let is_back = heard > Some(replaced_at) || self.view.connected.contains(node);
-        let mut is_over = is_back || !service.primary || cx.now > replaced_at + LONGEST_OFF;
-        if let Some(seen) = self.seen().filter(|_| !is_over && self.may_fence(cx, node)) {
+        let mut is_over = is_back || !service.primary || cx.now > replaced_at + MAX_POWER_OFF_TIME;
+        if let Some(seen) = self
+            .seen_record()
+            .filter(|_| !is_over && self.may_fence(cx, node))
+        {
             let fencing = &mut cx.node.fencing;
-            fencing.note_record(&service.name, seen.revision);
-            is_over = fencing.request(cx.now, &name, PowerAction::FenceLate, &service.name);
+            fencing.note_record_revision(&service.name, seen.revision);
+            is_over =
+                fencing.request_power_action(cx.now, &name, PowerAction::FenceLate, &service.name);
         }
         self.failed_peer.unfenced.take_if(|_| is_over);
     }
 
-    fn switch_on(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        let Some(peer) = service.flap_guard.fenced().first().cloned() else {
+    fn switch_on_fenced_peer(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        let Some(peer) = service.flap_guard.nodes_to_switch_on().first().cloned() else {
             self.failed_peer.off_since = None;
             return;
         };
         let off_for = cx.now - *self.failed_peer.off_since.get_or_insert(cx.now);
         let node = self.setup.members.node(&peer);
         if node.is_none_or(|node| self.view.connected.contains(node)) {
-            // The node may have connected just before it was fenced, and DRBD notices that loss only within a lease.
+            // The peer may have connected just before it was fenced, and DRBD can take up to a
+            // lease to notice that loss. Only a connection after that time shows that the peer is
+            // running.
             if off_for > self.timing.lease {
-                service.flap_guard.fenced().remove(&peer);
+                service.flap_guard.nodes_to_switch_on().remove(&peer);
             }
             return;
         }
-        let is_served = self.phase == Phase::Running || !self.view.primaries.is_empty();
-        let why_not = if off_for > LAST_ATTEMPT {
+        let is_served = self.phase == ServicePhase::Running || !self.view.primaries.is_empty();
+        let why_not = if off_for > POWER_ON_TIMEOUT {
             Some("it could not be switched on in time")
         } else if !service.flap_guard.may_switch_on(cx.host.wall_clock()) {
             Some("it has failed too often in the last hour")
@@ -96,10 +117,10 @@ impl EtcdEngine {
         };
         if let Some(why) = why_not {
             tracing::warn!(resource = %service.name, "{peer} stays off: {why}; run `failover power on {peer}`");
-            service.flap_guard.fenced().remove(&peer);
-        } else if (is_served || off_for >= LONGEST_OFF) && self.notes.disarmed.is_none() {
+            service.flap_guard.nodes_to_switch_on().remove(&peer);
+        } else if (is_served || off_for >= MAX_POWER_OFF_TIME) && self.notes.disarmed.is_none() {
             let fencing = &mut cx.node.fencing;
-            fencing.request(cx.now, &peer, PowerAction::On, &service.name);
+            fencing.request_power_action(cx.now, &peer, PowerAction::On, &service.name);
         }
     }
 }

@@ -1,4 +1,9 @@
 //! Answers DRBD's fence-peer handler, by recording the lost peer as outdated (rule 1).
+//!
+//! DRBD resumes I/O when the handler answers `OUTDATED`, and this node then acknowledges writes
+//! that the peer lacks. That answer is therefore given only after etcd has confirmed that the peer
+//! is no longer current. Otherwise the peer could take over and lose those writes. Every failure is
+//! answered with `NOT_FENCED`, which leaves I/O suspended.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -8,14 +13,15 @@ use ha_arbiter::{Helper, Node, Step};
 use ha_failover::agent::AgentResponse;
 use ha_failover::exit::fence_peer::{NOT_FENCED, OUTDATED};
 
-use super::lost_peer::{HANDLER_TIME, Outdating};
-use super::state::{EtcdEngine, Handler};
+use super::lost_peer::{FENCE_HANDLER_TIME, OutdatingDecision};
+use super::state::{EtcdEngine, FenceHandlerCall};
 use crate::host::ClientId;
-use crate::supervisor::node::{Asker, Context};
+use crate::supervisor::node::{Context, EtcdRequester};
 use crate::supervisor::service::Service;
 
-/// DRBD suspends all writes while its handler runs.
-const TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a call of the handler may keep sending requests to etcd. DRBD suspends all writes while
+/// its handler runs.
+const FENCE_HANDLER_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl EtcdEngine {
     pub(super) fn begin_handler(
@@ -25,8 +31,8 @@ impl EtcdEngine {
         client: ClientId,
         peer: Option<IpAddr>,
     ) {
-        let Some(lost) = self.identify(service, peer) else {
-            return refuse(cx, client, "DRBD did not identify the peer".into());
+        let Some(lost_peer) = self.identify_lost_peer(service, peer) else {
+            return refuse_handler(cx, client, "DRBD did not identify the peer".into());
         };
         let me = self.setup.me;
         let has_data = self.view.clean.contains(me)
@@ -34,41 +40,41 @@ impl EtcdEngine {
                 .host
                 .announced(&service.name)
                 .is_none_or(|a| a.disks_usable);
-        match Helper::new(me, lost, has_data) {
+        match Helper::new(me, lost_peer, has_data) {
             Ok((helper, step)) => {
-                let handler = Handler {
+                let handler = FenceHandlerCall {
                     helper,
-                    first: Some(step),
-                    lost,
-                    deadline: cx.now + TIMEOUT,
-                    recorded: false,
+                    pending_first_step: Some(step),
+                    lost_peer,
+                    deadline: cx.now + FENCE_HANDLER_TIMEOUT,
+                    peer_is_outdated: false,
                 };
                 if service.primary {
-                    self.note_loss(service, cx);
+                    self.note_lost_peer(service, cx);
                 }
-                self.handlers.insert(client, handler);
-                self.release_handlers(service, cx);
+                self.fence_handlers.insert(client, handler);
+                self.start_waiting_handlers(service, cx);
             }
-            Err(why) => refuse(cx, client, why.to_string()),
+            Err(why) => refuse_handler(cx, client, why.to_string()),
         }
     }
 
     /// Starts or refuses the handlers that wait for the decision whether a peer may be outdated.
-    pub(super) fn release_handlers(&mut self, service: &Service, cx: &mut Context<'_>) {
+    pub(super) fn start_waiting_handlers(&mut self, service: &Service, cx: &mut Context<'_>) {
         let waiting = self
-            .handlers
+            .fence_handlers
             .iter()
-            .filter_map(|(client, handler)| Some((*client, handler.first?)));
+            .filter_map(|(client, handler)| Some((*client, handler.pending_first_step?)));
         for (client, step) in waiting.collect::<Vec<_>>() {
-            let outdating = self.outdating(service, cx);
-            if outdating == Outdating::Undecided {
+            let outdating = self.decide_outdating(service, cx);
+            if outdating == OutdatingDecision::Undecided {
                 return;
             }
-            match (self.handlers.remove(&client), outdating) {
-                (_, Outdating::Refused(why)) => refuse(cx, client, why),
+            match (self.fence_handlers.remove(&client), outdating) {
+                (_, OutdatingDecision::Refused(why)) => refuse_handler(cx, client, why),
                 (Some(handler), _) => {
-                    let handler = Handler {
-                        first: None,
+                    let handler = FenceHandlerCall {
+                        pending_first_step: None,
                         ..handler
                     };
                     self.handler_step(service, cx, (client, handler), step, None);
@@ -83,12 +89,12 @@ impl EtcdEngine {
         service: &Service,
         cx: &mut Context<'_>,
         client: ClientId,
-        event: &Event<Asker>,
+        event: &Event<EtcdRequester>,
     ) {
-        if let Some(machine) = &mut self.machine {
+        if let Some(machine) = &mut self.state_machine {
             machine.handled(&event.request, event.answer);
         }
-        if let Some(handler) = self.handlers.remove(&client) {
+        if let Some(handler) = self.fence_handlers.remove(&client) {
             let step = handler.helper.handle_response(&event.request, event.answer);
             self.handler_step(service, cx, (client, handler), step, event.error.as_ref());
             self.answer_handlers(cx);
@@ -99,31 +105,38 @@ impl EtcdEngine {
         &mut self,
         service: &Service,
         cx: &mut Context<'_>,
-        (client, mut handler): (ClientId, Handler),
+        (client, mut handler): (ClientId, FenceHandlerCall),
         step: Step,
         error: Option<&ha_arbiter::Error>,
     ) {
         match step {
             Step::Ask(_) if cx.now > handler.deadline => {
-                return refuse(cx, client, "etcd did not respond in time".into());
+                return refuse_handler(cx, client, "etcd did not respond in time".into());
             }
-            Step::Ask(request) => self.ask(service, cx, Asker::FenceHandler(client), request),
-            Step::Outdated => handler.recorded = true,
+            Step::Ask(request) => {
+                self.ask_etcd(service, cx, EtcdRequester::FenceHandler(client), request)
+            }
+            Step::Outdated => handler.peer_is_outdated = true,
             Step::Unfenced(why) => {
                 let detail = error.map_or(String::new(), |e| format!(" ({e})"));
-                return refuse(cx, client, format!("{}{detail}", why.meaning()));
+                return refuse_handler(cx, client, format!("{}{detail}", why.meaning()));
             }
         }
-        self.handlers.insert(client, handler);
+        self.fence_handlers.insert(client, handler);
     }
 
-    /// Lets I/O resume once the new revision is saved, or the wait for that has expired.
+    /// Answers `OUTDATED` to the handlers whose peer is recorded as outdated, which lets I/O
+    /// resume. The answer waits until the new revision is saved, or that wait has expired.
     pub(super) fn answer_handlers(&mut self, cx: &mut Context<'_>) {
-        self.handlers.retain(|client, handler| {
-            let done = handler.recorded && cx.now >= self.saving_until;
+        self.fence_handlers.retain(|client, handler| {
+            let done = handler.peer_is_outdated && cx.now >= self.revision_save_deadline;
             if done {
-                self.thaw_at = cx.now + HANDLER_TIME;
-                let peer = self.setup.members.name(handler.lost).unwrap_or_default();
+                self.may_outdate_at = cx.now + FENCE_HANDLER_TIME;
+                let peer = self
+                    .setup
+                    .members
+                    .name(handler.lost_peer)
+                    .unwrap_or_default();
                 let why = format!("{peer} is recorded as outdated");
                 cx.host.respond(
                     *client,
@@ -137,8 +150,8 @@ impl EtcdEngine {
         });
     }
 
-    /// DRBD names no peer where it has only one.
-    fn identify(&self, service: &Service, address: Option<IpAddr>) -> Option<Node> {
+    /// Finds the lost peer by its address. With a single peer, DRBD passes no address.
+    fn identify_lost_peer(&self, service: &Service, address: Option<IpAddr>) -> Option<Node> {
         let name = match &service.peers[..] {
             [only] => only,
             _ => {
@@ -154,7 +167,7 @@ impl EtcdEngine {
     }
 }
 
-fn refuse(cx: &mut Context<'_>, client: ClientId, why: String) {
+fn refuse_handler(cx: &mut Context<'_>, client: ClientId, why: String) {
     cx.host.respond(
         client,
         AgentResponse::FencePeer {

@@ -1,19 +1,26 @@
 //! When a store may use the fence device, which saves the wait for a failed owner's lease.
 //!
-//! That wait is safe by itself, so a node is powered off only where this can do no harm.
+//! That wait is safe by itself, so a node is powered off only where this can do no harm. This node
+//! must have taken the record, the former owner must be disconnected and silent in etcd, and this
+//! node must hold the fence lock in etcd. Otherwise two nodes could power each other off, or a
+//! healthy node could lose its other stores.
+//!
+//! Evidence that a node is off is always passed to the state machine with the revision of the
+//! record that was read before it. With a later revision, the node may be active again.
 
 use std::time::Duration;
 
 use ha_arbiter::{Node, Refused, Revision, VersionedRecord};
 use ha_failover::placement::Fence;
 
-use super::state::{EtcdEngine, Evidence};
+use super::state::{EtcdEngine, OffEvidence};
 use crate::host::PowerAction;
 use crate::supervisor::node::Context;
 use crate::supervisor::service::Service;
 
-/// A running agent of any version writes to etcd twice in this time.
-const SILENCE: Duration = Duration::from_secs(14);
+/// How long a node must be silent in etcd before it may be fenced. A running agent of any version
+/// writes to etcd twice in this time.
+const SILENCE_BEFORE_FENCING: Duration = Duration::from_secs(14);
 
 impl EtcdEngine {
     pub(super) fn use_fence_device(
@@ -25,51 +32,59 @@ impl EtcdEngine {
         if service.resource.fence == Fence::Operator || service.primary {
             return;
         }
-        let Some(seen) = self.seen() else {
+        let Some(seen) = self.seen_record() else {
             return;
         };
-        cx.node.fencing.note_record(&service.name, seen.revision);
+        cx.node
+            .fencing
+            .note_record_revision(&service.name, seen.revision);
         let Some((node, action)) = self.power_action(service, cx, why, &seen) else {
             return;
         };
-        let (fencing, peer) = (&mut cx.node.fencing, self.name(node));
+        let (fencing, peer) = (&mut cx.node.fencing, self.node_name(node));
         if action != PowerAction::Test && fencing.is_confirmed_off(cx.now, peer, &service.name) {
-            self.proved_off(node, seen.revision, Evidence::Fenced);
-            service.schedule.invalidate();
+            self.record_off_evidence(node, seen.revision, OffEvidence::Fenced);
+            service.schedule.invalidate_readings();
         } else {
-            fencing.request(cx.now, peer, action, &service.name);
+            fencing.request_power_action(cx.now, peer, action, &service.name);
         }
     }
 
-    pub(super) fn proved_off(&mut self, node: Node, revision: Revision, evidence: Evidence) {
-        if let Some(machine) = &mut self.machine {
+    pub(super) fn record_off_evidence(
+        &mut self,
+        node: Node,
+        revision: Revision,
+        evidence: OffEvidence,
+    ) {
+        if let Some(machine) = &mut self.state_machine {
             machine.proved_off(node, revision);
-            (self.proved_in, self.evidence) = (Some(revision), Some(evidence));
+            (self.evidence_revision, self.evidence) = (Some(revision), Some(evidence));
         }
     }
 
-    /// A node that has stepped down must change the record before it answers again, so its word is evidence. That word
+    /// Accepts the former owner's note that it has stepped down as evidence. The note is safe to
+    /// trust, because that node must change the record before it answers clients again. The note
     /// may arrive after this node has taken the record.
-    pub(super) fn believe_owner(&mut self) {
-        let Some(seen) = self.seen() else {
+    pub(super) fn accept_step_down_note(&mut self) {
+        let Some(seen) = self.seen_record() else {
             return;
         };
         let owner = Some(seen.record.owner).filter(|owner| *owner != self.setup.me);
         let Some(former) = owner.or(self.taken_from.map(|(node, _)| node)) else {
             return;
         };
-        let note = self.notes.nodes.get(self.name(former));
+        let note = self.notes.nodes.get(self.node_name(former));
         if note.is_some_and(|note| note.silent_at == Some(seen.revision.0)) {
-            self.proved_off(former, seen.revision, Evidence::SteppedDown);
+            self.record_off_evidence(former, seen.revision, OffEvidence::SteppedDown);
         }
     }
 
-    /// For the reason of a failover.
+    /// Describes the evidence about the former owner, for the recorded reason of a failover.
     pub(super) fn describe_evidence(&self) -> &'static str {
         match self.evidence {
-            Some(Evidence::Fenced) => "it was fenced",
-            Some(Evidence::Attested) => "it is attested to be off",
-            Some(Evidence::SteppedDown) => "it has stepped down, and was not fenced",
+            Some(OffEvidence::Fenced) => "it was fenced",
+            Some(OffEvidence::Attested) => "it is attested to be off",
+            Some(OffEvidence::SteppedDown) => "it has stepped down, and was not fenced",
             None => "it was not fenced",
         }
     }
@@ -100,7 +115,7 @@ impl EtcdEngine {
                 PowerAction::Fence,
             ));
         }
-        let proved = self.proved_in == Some(seen.revision);
+        let proved = self.evidence_revision == Some(seen.revision);
         if proved
             || self.notes.disarmed.is_some()
             || !record.current.among(self.view.clean).contains(me)
@@ -108,7 +123,8 @@ impl EtcdEngine {
             return None;
         }
         if record.owner != me {
-            // While it has its lease, the owner may have lost nothing but the link.
+            // An owner that still has its lease may have lost only the replication link, so its
+            // power state is queried, but it is not powered off.
             let lost = matches!(why, Some(Refused::LeaseHeld | Refused::Grace))
                 && !self.view.connected.contains(record.owner)
                 && cx.now >= self.power_query_at;
@@ -121,33 +137,36 @@ impl EtcdEngine {
             .then_some((former, PowerAction::Fence))
     }
 
-    /// Whether a former owner has been silent for long enough. Asks for the lock in etcd, and needs it.
+    /// Whether the former owner may be powered off: it is disconnected, has been silent in etcd for
+    /// long enough, and this node holds the fence lock. Requests that lock once the other
+    /// conditions hold.
     pub(super) fn may_fence(&self, cx: &mut Context<'_>, former: Node) -> bool {
-        let name = self.name(former);
-        if self.view.connected.contains(former) || cx.node.connected.contains(name) {
+        let name = self.node_name(former);
+        if self.view.connected.contains(former) || cx.node.connected_peers.contains(name) {
             return false;
         }
-        // After an outage of etcd the peer gets the whole time again.
+        // The silence counts only while this node reaches etcd, so an outage of etcd restarts the
+        // wait.
         let Some(reachable) = cx.session(self.setup.session).reachable_since() else {
             return false;
         };
         let sessions = cx.node.sessions.values();
         let heard = sessions.filter_map(|session| session.heard(name));
-        if cx.now < heard.fold(reachable, Duration::max) + SILENCE {
+        if cx.now < heard.fold(reachable, Duration::max) + SILENCE_BEFORE_FENCING {
             return false;
         }
         cx.node.fencing.request_lock(cx.now, self.setup.session);
         cx.session(self.setup.session).holds_fence_lock()
     }
 
-    /// An operator attests that the disconnected nodes are off.
-    pub(super) fn attested(&mut self, service: &Service, text: &str) {
-        let Some(seen) = self.seen() else {
+    /// Accepts an operator's attestation that the disconnected nodes are off as evidence.
+    pub(super) fn accept_attestation(&mut self, service: &Service, text: &str) {
+        let Some(seen) = self.seen_record() else {
             return;
         };
         for node in self.peers().but(self.view.connected).iter() {
-            tracing::warn!(resource = %service.name, "{} is attested to be off: {text}", self.name(node));
-            self.proved_off(node, seen.revision, Evidence::Attested);
+            tracing::warn!(resource = %service.name, "{} is attested to be off: {text}", self.node_name(node));
+            self.record_off_evidence(node, seen.revision, OffEvidence::Attested);
         }
     }
 }

@@ -1,6 +1,9 @@
 //! Decides whether a Primary that has lost a peer continues without it.
 //!
-//! That outdates the peer. So a node that has lost its clients as well leaves its I/O suspended, and yields.
+//! To continue, the Primary must record the peer as outdated, after which the peer cannot take
+//! over. A Primary that has also lost its client network would then hold the only current replica
+//! where no client can reach it. If the peer's client network works, this node therefore leaves its
+//! I/O suspended and yields. A store that is being evicted never outdates its peer either.
 
 use std::time::Duration;
 
@@ -13,39 +16,47 @@ use crate::supervisor::service::{Cause, CauseKind, Service};
 /// How long suspended writes wait for a probe of the client network.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long DRBD gets to resume I/O through its handler, which needs no reconnect.
-pub(super) const HANDLER_TIME: Duration = Duration::from_secs(2);
+/// How long DRBD gets to resume I/O through its fence-peer handler, before the agent outdates the
+/// peer itself. The handler is preferred because it needs no reconnect.
+pub(super) const FENCE_HANDLER_TIME: Duration = Duration::from_secs(2);
 
-/// A running agent shows a sign of life within this time.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(7);
+/// A running agent shows a sign of life in etcd within this time.
+const MAX_AGENT_SILENCE: Duration = Duration::from_secs(7);
 
+/// Whether this Primary may record a lost peer as outdated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Outdating {
+pub(super) enum OutdatingDecision {
     Allowed,
+    /// The decision waits for a probe of the client network.
     Undecided,
     Refused(String),
 }
 
 impl EtcdEngine {
-    /// Call it when a Primary is found to have lost a peer.
-    pub(super) fn note_loss(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        if self.lost_at.is_none() {
-            (self.lost_at, self.thaw_at) = (Some(cx.now), cx.now + HANDLER_TIME);
+    /// Notes that this Primary has lost a peer, and probes the client networks at once.
+    pub(super) fn note_lost_peer(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        if self.peer_lost_at.is_none() {
+            (self.peer_lost_at, self.may_outdate_at) = (Some(cx.now), cx.now + FENCE_HANDLER_TIME);
             cx.node.networks.probe_now(cx.now, &service.networks);
         }
-        service.schedule.wake_at(cx.now, self.thaw_at);
+        service.schedule.wake_at(cx.now, self.may_outdate_at);
     }
 
-    pub(super) fn follow_loss(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+    pub(super) fn handle_lost_peer(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         if !self.view.frozen {
-            self.lost_at.take_if(|_| self.handlers.is_empty());
+            self.peer_lost_at
+                .take_if(|_| self.fence_handlers.is_empty());
             return;
         }
-        self.note_loss(service, cx);
+        self.note_lost_peer(service, cx);
         if service.operation() != Some(&Operation::Promote)
-            && !self.resuming
-            && self.handlers.is_empty()
-            && cx.node.networks.fault(cx.now, &service.networks).is_some()
+            && !self.resuming_io
+            && self.fence_handlers.is_empty()
+            && cx
+                .node
+                .networks
+                .lasting_fault(cx.now, &service.networks)
+                .is_some()
             && let Some(fault) = self.yields_for_network(service, cx)
         {
             self.own_fault = Some(Cause::new(CauseKind::Network, &fault).reason(cx.me()));
@@ -53,36 +64,47 @@ impl EtcdEngine {
         }
     }
 
-    pub(super) fn outdating(&self, service: &Service, cx: &Context<'_>) -> Outdating {
+    pub(super) fn decide_outdating(
+        &self,
+        service: &Service,
+        cx: &Context<'_>,
+    ) -> OutdatingDecision {
         let is_unprobed = |at: Duration| {
             cx.now < at + PROBE_TIMEOUT && !cx.node.networks.probed_since(at, &service.networks)
         };
         if service.is_evicting() {
-            Outdating::Refused("this node gives the store up".into())
-        } else if self.lost_at.is_some_and(is_unprobed) {
-            Outdating::Undecided
+            OutdatingDecision::Refused("this node gives the store up".into())
+        } else if self.peer_lost_at.is_some_and(is_unprobed) {
+            OutdatingDecision::Undecided
         } else {
             self.yields_for_network(service, cx)
-                .map_or(Outdating::Allowed, Outdating::Refused)
+                .map_or(OutdatingDecision::Allowed, OutdatingDecision::Refused)
         }
     }
 
-    /// The fault of the client network, if a peer that could take over has none.
+    /// Describes the fault of this node's client network, if a peer with a better client network
+    /// could take over.
     pub(super) fn yields_for_network(&self, service: &Service, cx: &Context<'_>) -> Option<String> {
-        let fault = cx.node.networks.last_fault(cx.now, &service.networks)?;
+        let fault = cx
+            .node
+            .networks
+            .latest_probe_fault(cx.now, &service.networks)?;
         let session = cx.node.sessions.get(&self.setup.session)?;
         let is_better = |peer: &&String| {
             session
                 .heard(peer)
-                .is_some_and(|at| cx.now < at + SIGN_OF_LIFE)
-                && self.target(service, Some(peer), CauseKind::Network).is_ok()
+                .is_some_and(|at| cx.now < at + MAX_AGENT_SILENCE)
+                && self
+                    .choose_target(service, Some(peer), CauseKind::Network)
+                    .is_ok()
         };
         let peer = service
             .peers
             .iter()
             .find(is_better)
             .filter(|_| self.notes.disarmed.is_none())
-            // After a switch has returned, this node's probe and the peer's note are both out of date.
+            // Just after a network switch has come back, this node's probe and the peer's note are
+            // both out of date.
             .filter(|_| !self.reachability.has_just_returned(cx.now))?;
         Some(format!("{fault}, and that of {peer} works"))
     }

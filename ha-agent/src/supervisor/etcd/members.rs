@@ -1,10 +1,14 @@
 //! Exchanges notes with the peers' agents: modes, readiness and faults.
+//!
+//! A peer treats `silent_at` in this node's note as evidence, and skips the wait for the lease. The
+//! field must therefore be set only while the store is stopped or evicted on this node. Otherwise
+//! both nodes could answer clients.
 
 use ha_arbiter::etcd::Lifetime;
 use serde::Serialize;
 
 use super::notes::{self, MemberStatus, Mode, Notes};
-use super::state::{EtcdEngine, Phase};
+use super::state::{EtcdEngine, ServicePhase};
 use crate::host::{FailedNodes, StateFile, StopReason, StoreJob};
 use crate::supervisor::node::Context;
 use crate::supervisor::service::{Cause, CauseKind, Service};
@@ -15,7 +19,7 @@ impl EtcdEngine {
         let version = session.notes_version(&service.name);
         if std::mem::replace(&mut self.notes_version, version) != version {
             self.notes = Notes::read(session.notes(&service.name));
-            self.take_requests(service, cx);
+            self.accept_switchover_notes(service, cx);
             self.report_members(service, cx.me());
         }
         // A standby probes the links that the active node's containers use.
@@ -33,29 +37,30 @@ impl EtcdEngine {
         }
     }
 
-    fn take_requests(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        if let Some(request) = &self.notes.wish
+    fn accept_switchover_notes(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        if let Some(request) = &self.notes.switchover_request
             && request.from == cx.me()
-            && self.last_request.as_ref() != Some(&request.id)
+            && self.last_request_id.as_ref() != Some(&request.id)
             && self
                 .notes
-                .heard
+                .switchover_reply
                 .as_ref()
                 .is_none_or(|reply| reply.id != request.id)
         {
-            self.last_request = Some(request.id.clone());
-            self.queued = Some((request.clone(), Cause::new(CauseKind::Requested, "")));
+            self.last_request_id = Some(request.id.clone());
+            self.queued_switchover = Some((request.clone(), Cause::new(CauseKind::Requested, "")));
         }
-        if let Some(asked) = &self.notes.asked
-            && asked.node == cx.me()
-            && self.question.as_ref() != Some(&asked.id)
+        if let Some(readiness_question) = &self.notes.readiness_question
+            && readiness_question.node == cx.me()
+            && self.last_question_id.as_ref() != Some(&readiness_question.id)
         {
-            self.question = Some(asked.id.clone());
-            // Maintenance may have begun or ended just before the request.
-            service.schedule.invalidate();
+            self.last_question_id = Some(readiness_question.id.clone());
+            // Maintenance may have begun or ended just before the question, so the answer needs a
+            // new reading.
+            service.schedule.invalidate_readings();
             self.state_dir.expire();
             self.state_dir.refresh(service, cx);
-            if asked.preflight {
+            if readiness_question.preflight {
                 self.preflight.expire();
                 self.preflight.refresh(service, cx);
             }
@@ -80,24 +85,25 @@ impl EtcdEngine {
         status.differs = differs;
         let serving = self.notes.nodes.values().filter(|member| member.serves);
         status.serving = serving.map(|member| member.node.clone()).collect();
-        if self.notes.heard.is_some() {
-            status.heard.clone_from(&self.notes.heard);
+        if self.notes.switchover_reply.is_some() {
+            status.heard.clone_from(&self.notes.switchover_reply);
         }
-        // The fault outlasts the note of a peer that is reset.
+        // Keep the peer's fault when its note disappears, as it does when the peer is reset, so
+        // that the failover can still name the fault.
         let fault = peers()
             .find_map(|peer| peer.fault.clone())
-            .filter(|_| self.phase == Phase::Stopped);
+            .filter(|_| self.phase == ServicePhase::Stopped);
         if fault.is_some() || peers().any(|peer| peer.serves) {
             self.peer_fault = fault;
         }
     }
 
     /// Why this node must not become active.
-    pub(super) fn why_not(&self, service: &Service, cx: &Context<'_>) -> Option<String> {
+    pub(super) fn why_not_active(&self, service: &Service, cx: &Context<'_>) -> Option<String> {
         // An owner restarts its own service even while disarmed.
         let disarmed = self.notes.disarmed.as_ref().filter(|_| !self.is_owner());
         service
-            .unavailable(cx)
+            .why_unavailable(cx)
             .or_else(|| {
                 service
                     .is_evicting()
@@ -108,9 +114,9 @@ impl EtcdEngine {
     }
 
     /// Publishes this node's status when it changes.
-    pub(super) fn announce(&mut self, service: &Service, cx: &mut Context<'_>) {
+    pub(super) fn publish_member_status(&mut self, service: &Service, cx: &mut Context<'_>) {
         if self.notes_version > 0
-            && !self.notes.has(Mode::Ignore)
+            && !self.notes.is_disarmed_as(Mode::Ignore)
             && self.setup.manual_marker.take().is_some()
         {
             service.submit(cx, StoreJob::Save(StateFile::ClearManualMarker));
@@ -123,24 +129,24 @@ impl EtcdEngine {
             self.preflight.refresh(service, cx);
         }
         let is_leaving = service.escalated || service.is_evicting();
-        let serves = self.phase == Phase::Running && service.is_idle() && !is_leaving;
+        let serves = self.phase == ServicePhase::Running && service.is_idle() && !is_leaving;
         if !self.is_switching()
             && (serves || service.status.serving.iter().any(|node| node != cx.me()))
         {
             self.own_fault = None;
         }
-        self.network_up = cx.node.networks.are_up(cx.now, &service.networks);
+        self.network_up = cx.node.networks.all_networks_up(cx.now, &service.networks);
         self.networks = cx.node.networks.states(cx.now, &service.networks);
         let client_lease = self.client_lease_to_publish(service);
         let why_not = || {
-            let blocked = service.flap_guard.why(cx.now).map(str::to_owned);
+            let blocked = service.flap_guard.pause_reason(cx.now).map(str::to_owned);
             blocked
-                .or_else(|| self.why_not(service, cx))
+                .or_else(|| self.why_not_active(service, cx))
                 .or_else(|| self.state_dir.error.clone())
                 .or_else(|| service.disk_fault.clone())
         };
         let gone =
-            service.exiting && !service.primary && cx.node.stopping != Some(StopReason::Restart);
+            service.exiting && !service.primary && cx.node.stop_reason != Some(StopReason::Restart);
         let member = (!gone).then(|| MemberStatus {
             node: cx.me().to_owned(),
             machine: self.setup.machine.clone(),
@@ -151,11 +157,13 @@ impl EtcdEngine {
             } else {
                 why_not()
             },
-            answers: match &self.announced {
-                Some(announced) if self.state_dir.running || self.preflight.running => {
-                    announced.answers.clone()
+            answers: match &self.published_member_status {
+                Some(published_member_status)
+                    if self.state_dir.running || self.preflight.running =>
+                {
+                    published_member_status.answers.clone()
                 }
-                _ => self.question.clone(),
+                _ => self.last_question_id.clone(),
             },
             network_up: Some(self.network_up),
             networks_up: Some(self.networks.up.clone()),
@@ -171,15 +179,15 @@ impl EtcdEngine {
         if client_lease.is_some() {
             cx.session(self.setup.session).show_renewals();
         }
-        if member != self.announced {
+        if member != self.published_member_status {
             self.write_note(
                 service,
                 cx,
-                &MemberStatus::name(cx.me()),
+                &MemberStatus::note_name(cx.me()),
                 member.as_ref(),
                 Lifetime::Node,
             );
-            self.announced = member;
+            self.published_member_status = member;
         }
     }
 
@@ -190,7 +198,13 @@ impl EtcdEngine {
         failed: &FailedNodes,
     ) {
         let note = Some(failed).filter(|failed| !failed.is_empty());
-        self.write_note(service, cx, notes::UNWELL, note, Lifetime::Permanent);
+        self.write_note(
+            service,
+            cx,
+            notes::FAILED_NODES_NOTE,
+            note,
+            Lifetime::Permanent,
+        );
     }
 
     pub(super) fn write_note(

@@ -1,5 +1,9 @@
-//! What the agents of a resource tell each other through etcd. No write
-//! depends on it.
+//! The notes that the agents of a resource exchange through etcd, beside the record.
+//!
+//! While there is a record, which node may acknowledge writes depends on the record alone, never on
+//! a note. Agents of different versions read each other's notes, so the names of the notes and
+//! their fields must not change. A note that cannot be parsed is ignored, except that an unreadable
+//! `disarmed` note freezes the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,13 +14,18 @@ pub(super) use ha_failover::disarmed::{Disarmed, Mode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The names of the notes. Each node has one of its own: `node-NAME`.
-pub(crate) const DISARMED: &str = "disarmed";
-pub(super) const WISH: &str = "wish";
-pub(super) const HEARD: &str = "heard";
-pub(super) const ASKED: &str = "asked";
-pub(super) const UNWELL: &str = "unwell";
-const OF_NODE: &str = "node-";
+/// The note that holds the mode, reason and origin of `failover disarm`.
+pub(crate) const DISARMED_NOTE: &str = "disarmed";
+/// The note that holds a [`SwitchoverRequest`].
+pub(super) const SWITCHOVER_REQUEST_NOTE: &str = "wish";
+/// The note that holds the owner's [`SwitchoverReply`].
+pub(super) const SWITCHOVER_REPLY_NOTE: &str = "heard";
+/// The note that holds a [`ReadinessQuestion`].
+pub(super) const READINESS_QUESTION_NOTE: &str = "asked";
+/// The note that lists the nodes on which a container has exhausted its restarts.
+pub(super) const FAILED_NODES_NOTE: &str = "unwell";
+/// Each node publishes its [`MemberStatus`] in a note named `node-NAME`.
+const NODE_NOTE_PREFIX: &str = "node-";
 
 /// An unanswered request expires, so that no switchover begins after its client has given up.
 pub(super) const REQUEST_TTL: Duration = Duration::from_secs(15);
@@ -27,17 +36,18 @@ pub(super) const REPLY_TTL: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SwitchoverRequest {
     pub(super) id: String,
-    /// The node that had the resource then: nobody else hears it.
+    /// The owner at the time of the request. Every other node ignores the request.
     pub(super) from: String,
     pub(super) to: Option<String>,
 }
 
-/// The active node asks another one whether it can serve now.
+/// The active node's question to the target of a switchover, whether it can start the store now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Asked {
+pub(super) struct ReadinessQuestion {
     pub(super) id: String,
     pub(super) node: String,
-    /// The agent itself wants the move, so no command has run the preflight checks.
+    /// The target must run the preflight checks. The agent itself wants the move, so no command has
+    /// run them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) preflight: bool,
 }
@@ -46,46 +56,50 @@ pub(super) struct Asked {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MemberStatus {
     pub(super) node: String,
+    /// The node's machine id.
     pub(super) machine: Option<String>,
-    /// The digest of its placement.
+    /// The digest of the node's placement.
     pub(super) placement: String,
+    /// The service is fully started on the node.
     pub(super) serves: bool,
-    /// Why it would not serve.
+    /// Why the node would not start the store.
     pub(super) why_not: Option<String>,
-    /// The last question that this answers.
+    /// The id of the last [`ReadinessQuestion`] that this status answers.
     pub(super) answers: Option<String>,
-    /// Whether its client networks work. Version 0.2.0 does not report this.
+    /// Whether the node's client networks work. Version 0.2.0 does not report this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) network_up: Option<bool>,
-    /// The interfaces of those that work. Versions before 0.2.3 do not report this.
+    /// The interfaces of the node's working client networks. Versions before 0.2.3 do not report
+    /// this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) networks_up: Option<BTreeSet<String>>,
-    /// While it serves, the links that the containers use.
+    /// The host's network links that the containers use, while the node is active.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) links: BTreeSet<String>,
-    /// The fault for which it gives the store up.
+    /// The fault for which the node gives the store up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) fault: Option<String>,
-    /// A preflight finding with which its containers would not start.
+    /// A preflight finding that would keep the containers from starting on the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) obstacle: Option<String>,
-    /// The revision of the record at which this node no longer answers clients.
+    /// The revision of the record at which the node has stepped down and no longer answers clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) silent_at: Option<u64>,
-    /// Its promise to be off the network this long after its last renewal or connection.
+    /// The node's promise to be off the network this long after its last renewal or DRBD
+    /// connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) client_lease_ms: Option<u64>,
 }
 
 impl MemberStatus {
-    pub(super) fn name(node: &str) -> String {
-        format!("{OF_NODE}{node}")
+    pub(super) fn note_name(node: &str) -> String {
+        format!("{NODE_NOTE_PREFIX}{node}")
     }
 }
 
-/// The last record, when there is none any more.
+/// What is kept of the last record after its deletion.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub(super) struct Forgotten {
+pub(super) struct DeletedRecord {
     /// The nodes that had every acknowledged write.
     pub(super) current: Vec<String>,
 }
@@ -94,43 +108,46 @@ pub(super) struct Forgotten {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Notes {
     pub(super) disarmed: Option<Disarmed>,
-    pub(super) wish: Option<SwitchoverRequest>,
-    pub(super) heard: Option<SwitchoverReply>,
-    pub(super) asked: Option<Asked>,
+    pub(super) switchover_request: Option<SwitchoverRequest>,
+    pub(super) switchover_reply: Option<SwitchoverReply>,
+    pub(super) readiness_question: Option<ReadinessQuestion>,
     pub(super) nodes: BTreeMap<String, MemberStatus>,
-    /// The nodes where a container gave no service, and which.
-    pub(super) unwell: BTreeMap<String, String>,
-    pub(super) forgotten: Option<Forgotten>,
-    /// The revision of that note, or 0.
-    pub(super) forgotten_at: u64,
+    /// The nodes on which a container has exhausted its restarts, each with the reason.
+    pub(super) failed_nodes: BTreeMap<String, String>,
+    pub(super) deleted_record: Option<DeletedRecord>,
+    /// The etcd revision of the `forgotten` note, or 0 if there is no such note.
+    pub(super) deleted_record_note_revision: u64,
 }
 
 impl Notes {
     pub(super) fn read(all: &BTreeMap<String, Note>) -> Self {
         Notes {
-            forgotten_at: all.get(FORGOTTEN).map_or(0, |note| note.revision),
-            ..Notes::of(all.iter().map(|(name, note)| (&**name, &*note.text)))
+            deleted_record_note_revision: all.get(FORGOTTEN).map_or(0, |note| note.revision),
+            ..Notes::from_texts(all.iter().map(|(name, note)| (&**name, &*note.text)))
         }
     }
 
-    fn of<'a>(all: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
-        fn one<T: DeserializeOwned>(text: &str) -> Option<T> {
+    fn from_texts<'a>(all: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+        fn parse_note<T: DeserializeOwned>(text: &str) -> Option<T> {
             serde_json::from_str(text).ok()
         }
-        // Of a later version: the careful meaning.
+        // A `disarmed` note that cannot be parsed may come from a later version, and counts as
+        // `freeze` to be safe.
         let unclear = Disarmed::unclear;
         let mut notes = Notes::default();
         for (name, text) in all {
             match name {
-                DISARMED => notes.disarmed = Some(one(text).unwrap_or_else(unclear)),
-                WISH => notes.wish = one(text),
-                HEARD => notes.heard = one(text),
-                ASKED => notes.asked = one(text),
-                FORGOTTEN => notes.forgotten = one(text),
-                UNWELL => notes.unwell = one(text).unwrap_or_default(),
-                _ if name.starts_with(OF_NODE) => {
-                    let of = one::<MemberStatus>(text);
-                    notes.nodes.extend(of.map(|of| (of.node.clone(), of)));
+                DISARMED_NOTE => notes.disarmed = Some(parse_note(text).unwrap_or_else(unclear)),
+                SWITCHOVER_REQUEST_NOTE => notes.switchover_request = parse_note(text),
+                SWITCHOVER_REPLY_NOTE => notes.switchover_reply = parse_note(text),
+                READINESS_QUESTION_NOTE => notes.readiness_question = parse_note(text),
+                FORGOTTEN => notes.deleted_record = parse_note(text),
+                FAILED_NODES_NOTE => notes.failed_nodes = parse_note(text).unwrap_or_default(),
+                _ if name.starts_with(NODE_NOTE_PREFIX) => {
+                    let member = parse_note::<MemberStatus>(text);
+                    notes
+                        .nodes
+                        .extend(member.map(|member| (member.node.clone(), member)));
                 }
                 _ => {}
             }
@@ -138,7 +155,7 @@ impl Notes {
         notes
     }
 
-    pub(super) fn has(&self, mode: Mode) -> bool {
+    pub(super) fn is_disarmed_as(&self, mode: Mode) -> bool {
         self.disarmed.as_ref().is_some_and(|d| d.mode == mode)
     }
 }
@@ -152,14 +169,14 @@ mod tests {
     fn what_cannot_be_read_changes_nothing_or_freezes() {
         let disarmed = Disarmed::new(Mode::Ignore, "Ann: by hand", "node1");
         let text = serde_json::to_string(&disarmed).unwrap();
-        let read = |name: &str, text: &str| Notes::of([(name, text)].into_iter());
-        assert_eq!(read(DISARMED, &text).disarmed, Some(disarmed));
-        assert!(read(DISARMED, r#"{"mode":"later"}"#).has(Mode::Freeze));
+        let read = |name: &str, text: &str| Notes::from_texts([(name, text)].into_iter());
+        assert_eq!(read(DISARMED_NOTE, &text).disarmed, Some(disarmed));
+        assert!(read(DISARMED_NOTE, r#"{"mode":"later"}"#).is_disarmed_as(Mode::Freeze));
         for name in [
-            WISH,
-            HEARD,
-            ASKED,
-            UNWELL,
+            SWITCHOVER_REQUEST_NOTE,
+            SWITCHOVER_REPLY_NOTE,
+            READINESS_QUESTION_NOTE,
+            FAILED_NODES_NOTE,
             FORGOTTEN,
             "node-node1",
             "unknown",
@@ -171,7 +188,7 @@ mod tests {
             ..MemberStatus::default()
         };
         let text = serde_json::to_string(&node).unwrap();
-        let read = read(&MemberStatus::name("node1"), &text);
+        let read = read(&MemberStatus::note_name("node1"), &text);
         assert_eq!(read.nodes["node1"], node);
     }
 }

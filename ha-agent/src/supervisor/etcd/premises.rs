@@ -1,4 +1,10 @@
-//! Checks what the protocol assumes of this node, as it is in effect. `ha-arbiter`'s README lists the premises.
+//! Checks that the protocol's premises hold on this node. The README of `ha-arbiter` lists them.
+//!
+//! If DRBD could resume I/O without the agent's consent, or does not use protocol C, a Primary can
+//! acknowledge writes that its standby lacks. `may_lose_writes` must then be set, so that the
+//! engine records the standby as outdated and no automatic failover loses those writes.
+//!
+//! The disk marker is cleared only when the local disk has every acknowledged write again.
 
 use std::time::Duration;
 
@@ -7,11 +13,11 @@ use ha_failover::facts::{Disk, Drbd};
 use super::state::EtcdEngine;
 use crate::host::{JobResult, Output, StoreJob};
 use crate::supervisor::kernel;
-use crate::supervisor::node::{Context, TICK, next_multiple};
+use crate::supervisor::node::{Context, MAX_READING_INTERVAL, next_multiple};
 use crate::supervisor::service::Service;
 
 /// How often the ledger and drbd.conf are read.
-const FILES_INTERVAL: Duration = Duration::from_secs(4);
+const FENCE_SETUP_INTERVAL: Duration = Duration::from_secs(4);
 
 impl EtcdEngine {
     pub(super) fn check_premises(
@@ -20,8 +26,8 @@ impl EtcdEngine {
         cx: &mut Context<'_>,
         drbd: &Drbd,
     ) {
-        if cx.now >= self.files_due_at {
-            self.files_due_at = Duration::MAX;
+        if cx.now >= self.fence_setup_due_at {
+            self.fence_setup_due_at = Duration::MAX;
             service.submit(cx, StoreJob::ReadFenceSetup);
         }
         let name = &service.name;
@@ -29,8 +35,8 @@ impl EtcdEngine {
         let foreign =
             foreign.filter(|path| !(path.ends_with("drbdadm") && self.setup.fence.calls_helper));
         let no_failover = "there is no automatic failover from this node";
-        let unsafe_setting = match (kernel::loses_writes(drbd), foreign) {
-            (Some(problem), _) => Some(kernel::explain(name, &problem, no_failover)),
+        let unsafe_setting = match (kernel::write_loss_risk(drbd), foreign) {
+            (Some(problem), _) => Some(kernel::explain_problem(name, &problem, no_failover)),
             (None, Some(helper)) => Some(format!(
                 "the DRBD module calls {} instead of drbd-helper, so {no_failover}. Remove `usermode_helper` from the \
                  placement and run `failover adopt {name}`, or keep drbdadm and make drbd-helper its fence-peer handler",
@@ -43,7 +49,7 @@ impl EtcdEngine {
                 )
             }),
         };
-        self.loses_writes = unsafe_setting.is_some();
+        self.may_lose_writes = unsafe_setting.is_some();
         let weak_connection = if drbd.two_primaries {
             "the kernel allows two Primaries"
         } else {
@@ -53,7 +59,7 @@ impl EtcdEngine {
             self.setup.config.notices_loss.is_some() && self.timing.notices_loss.is_none();
         service.status.unprotected = unsafe_setting.or_else(|| {
             needs_etcd.then(|| {
-                kernel::explain(
+                kernel::explain_problem(
                     name,
                     weak_connection,
                     "the service stops when etcd is unreachable",
@@ -68,24 +74,26 @@ impl EtcdEngine {
         now: Duration,
         result: JobResult,
     ) {
-        self.files_due_at = next_multiple(now, FILES_INTERVAL);
+        self.fence_setup_due_at = next_multiple(now, FENCE_SETUP_INTERVAL);
         let Ok(Output::FenceSetup(fence)) = result else {
             return;
         };
-        self.files_read_at = now;
+        self.fence_setup_read_at = now;
         if std::mem::replace(&mut self.setup.fence, fence) != fence {
             service.schedule.wake();
         }
     }
 
-    /// Whether the files were read shortly before `time`, or since. They are not while the node's jobs hang.
+    /// Whether the ledger and drbd.conf were read shortly before `time`, or since. The reads stop
+    /// while the node's jobs hang.
     pub(super) fn knew_fence_setup(&self, time: Duration) -> bool {
-        time < self.files_read_at + FILES_INTERVAL + 2 * TICK
+        time < self.fence_setup_read_at + FENCE_SETUP_INTERVAL + 2 * MAX_READING_INTERVAL
     }
 }
 
-/// Sets the marker when DRBD continues without the local disk, and clears it when that disk has all writes again.
-pub(super) fn follow_disk(service: &mut Service, cx: &mut Context<'_>, drbd: &Drbd) {
+/// Sets the disk marker when DRBD continues without the local disk, and clears it when that disk
+/// has all writes again.
+pub(super) fn update_disk_marker(service: &mut Service, cx: &mut Context<'_>, drbd: &Drbd) {
     let marker = &service.disk_marker;
     let has_copy = drbd.copies().any(|(_, peer)| peer.is_up_to_date());
     let is_lost = drbd
@@ -94,5 +102,5 @@ pub(super) fn follow_disk(service: &mut Service, cx: &mut Context<'_>, drbd: &Dr
         .any(|v| matches!(v.disk, Disk::Diskless | Disk::Failed | Disk::Detaching));
     let is_set =
         (is_lost && has_copy) || (marker.is_set && (marker.detaching || !drbd.has_newest_data()));
-    service.mark_disk(cx, is_set);
+    service.set_disk_marker(cx, is_set);
 }

@@ -6,14 +6,14 @@ use crate::host::{JobResult, Output, StoreJob};
 use crate::supervisor::node::Context;
 use crate::supervisor::service::Service;
 
-/// How long a check of the state directory counts.
-const STATE_DIR_VALID: Duration = Duration::from_secs(5);
+/// How long the result of a check of the state directory is valid.
+const STATE_DIR_CHECK_VALIDITY: Duration = Duration::from_secs(5);
 
-/// How long a preflight finding counts.
-const PREFLIGHT_VALID: Duration = Duration::from_secs(30);
+/// How long the result of the preflight checks is valid.
+const PREFLIGHT_VALIDITY: Duration = Duration::from_secs(30);
 
-/// A job whose last result is kept.
-pub(super) struct Check {
+/// A check that runs as a job, with its last result cached for a limited time.
+pub(super) struct CachedCheck {
     pub(super) error: Option<String>,
     pub(super) running: bool,
     job: StoreJob,
@@ -21,19 +21,19 @@ pub(super) struct Check {
     valid_until: Duration,
 }
 
-impl Check {
-    /// Whether a start could be recorded in the state directory.
+impl CachedCheck {
+    /// Creates the check whether a start could be recorded in the state directory.
     pub(super) fn state_dir() -> Self {
-        Self::new(StoreJob::CheckStateDir, STATE_DIR_VALID)
+        Self::new(StoreJob::CheckStateDir, STATE_DIR_CHECK_VALIDITY)
     }
 
-    /// Whether the containers would start.
+    /// Creates the check whether the containers would start on this node.
     pub(super) fn preflight() -> Self {
-        Self::new(StoreJob::Preflight, PREFLIGHT_VALID)
+        Self::new(StoreJob::Preflight, PREFLIGHT_VALIDITY)
     }
 
     fn new(job: StoreJob, validity: Duration) -> Self {
-        Check {
+        CachedCheck {
             error: None,
             running: false,
             job,
@@ -42,7 +42,8 @@ impl Check {
         }
     }
 
-    /// Whether `error` is recent. If not, begins a check.
+    /// Returns whether the cached result in `error` is still valid. If it is not, begins a new
+    /// check.
     pub(super) fn refresh(&mut self, service: &Service, cx: &mut Context<'_>) -> bool {
         let recent = cx.now < self.valid_until;
         if !recent && !std::mem::replace(&mut self.running, true) {
@@ -51,10 +52,10 @@ impl Check {
         recent
     }
 
-    pub(super) fn checked(&mut self, now: Duration, result: JobResult) {
+    pub(super) fn check_ended(&mut self, now: Duration, result: JobResult) {
         self.error = match (result, &self.job) {
             (Ok(Output::Obstacle(obstacle)), _) => obstacle,
-            // A preflight check that cannot run is no finding.
+            // A preflight check that fails to run does not count as an obstacle to a start.
             (Ok(_), _) | (Err(_), StoreJob::Preflight) => None,
             (Err(failure), _) => Some(failure.why),
         };

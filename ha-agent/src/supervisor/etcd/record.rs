@@ -1,4 +1,14 @@
 //! The life of the ownership record: its creation, its revisions, and manual mode without it.
+//!
+//! Only the active node creates the first record, and only while all replicas are in sync. That
+//! record lists every node as current, so a peer that was behind could otherwise take over without
+//! acknowledged writes.
+//!
+//! Each new revision that the state machine sees invalidates the earlier readings of DRBD, because
+//! rule 4 needs a reading that began after the record was read.
+//!
+//! When the record is deleted, the manual commands are told whether this node had all acknowledged
+//! writes. Without that, a manual takeover could start on a stale replica unnoticed.
 
 use std::time::Duration;
 
@@ -9,46 +19,47 @@ use ha_failover::facts::Drbd;
 use tracing::{info, warn};
 
 use super::notes::{Disarmed, Mode};
-use super::state::{EtcdEngine, Phase, Switchover, request_name};
+use super::state::{EtcdEngine, ServicePhase, Switchover, request_name};
 use crate::host::{JobResult, StateFile, StoreJob};
-use crate::supervisor::node::{Asker, Context, next_multiple};
+use crate::supervisor::node::{Context, EtcdRequester, next_multiple};
 use crate::supervisor::service::Service;
 
-/// How long suspended writes wait for the state directory. The saved revision only serves to
-/// detect an etcd that was restored from a backup.
-const SAVE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long suspended writes wait for the record's revision to be saved in the state directory. The
+/// wait is short, because the saved revision only serves to detect an etcd that was restored from a
+/// backup.
+const REVISION_SAVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How often the notes are read while a peer's answer is awaited.
-const ANSWER_POLL: Duration = Duration::from_millis(250);
+const ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl EtcdEngine {
-    /// Reads the record periodically, apart from the state machine.
-    pub(super) fn observe(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+    /// Reads the record periodically, with requests that do not belong to the state machine.
+    pub(super) fn read_record_when_due(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         self.ask_when_due(service, cx, Request::Observe);
     }
 
     fn ask_when_due(&mut self, service: &mut Service, cx: &mut Context<'_>, request: Request) {
         let now = cx.now;
-        if now < self.observe_at {
-            return service.schedule.wake_at(now, self.observe_at);
+        if now < self.next_request_at {
+            return service.schedule.wake_at(now, self.next_request_at);
         }
-        self.observe_at = Duration::MAX;
+        self.next_request_at = Duration::MAX;
         if self.setup.abandoned {
             cx.session(self.setup.session)
-                .discard(now, &service.name, Asker::Discard);
+                .discard(now, &service.name, EtcdRequester::Discard);
         } else {
-            self.ask(service, cx, Asker::Store(now), request);
+            self.ask_etcd(service, cx, EtcdRequester::Store(now), request);
         }
     }
 
-    pub(super) fn take_answer(
+    pub(super) fn handle_etcd_answer(
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
-        event: &Event<Asker>,
+        event: &Event<EtcdRequester>,
     ) {
         service.schedule.wake();
-        // A lost comparison shows that etcd works.
+        // A compare-and-swap that lost against another node is no error: it shows that etcd works.
         let error = event
             .error
             .as_ref()
@@ -71,50 +82,50 @@ impl EtcdEngine {
             Answer::Lost => self.no_record = false,
             _ => {}
         }
-        let before = self.seen().map(|seen| seen.revision);
-        if let Asker::Machine(incarnation, ticket) = event.tag {
+        let before = self.seen_record().map(|seen| seen.revision);
+        if let EtcdRequester::Machine(incarnation, ticket) = event.tag {
             cx.host.crash_point("heard", request_name(&event.request));
             if let Some(machine) = self
-                .machine
+                .state_machine
                 .as_mut()
                 .filter(|_| incarnation == self.incarnation)
             {
                 machine.handle_response(cx.now, ticket, event.answer);
             }
         } else {
-            self.take_own_answer(service, cx, event);
+            self.handle_engine_answer(service, cx, event);
         }
         if self
-            .seen()
+            .seen_record()
             .is_some_and(|seen| Some(seen.revision) != before)
         {
-            service.schedule.invalidate();
+            service.schedule.invalidate_readings();
         }
     }
 
-    fn take_own_answer(
+    fn handle_engine_answer(
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
-        event: &Event<Asker>,
+        event: &Event<EtcdRequester>,
     ) {
         let interval = match self.switchover {
-            Switchover::Asking { .. } => ANSWER_POLL,
+            Switchover::Asking { .. } => ANSWER_POLL_INTERVAL,
             _ => self.setup.config.renew,
         };
-        self.observe_at = next_multiple(cx.now, interval);
+        self.next_request_at = next_multiple(cx.now, interval);
         match (event.tag, event.answer) {
-            (Asker::Discard, Answer::Seen(None)) => {
+            (EtcdRequester::Discard, Answer::Seen(None)) => {
                 self.setup.abandoned = false;
                 service.submit(cx, StoreJob::Save(StateFile::ClearAbandoned));
             }
-            _ if self.machine.is_some() => {}
-            (Asker::Store(sent), Answer::Acquired(..)) => {
+            _ if self.state_machine.is_some() => {}
+            (EtcdRequester::Store(sent), Answer::Acquired(..)) => {
                 info!(resource = %service.name, "automatic failover is enabled");
-                self.start_machine(sent);
+                self.start_state_machine(sent);
             }
             (_, Answer::Seen(Some(_))) => {
-                self.start_machine(Duration::ZERO);
+                self.start_state_machine(Duration::ZERO);
             }
             _ => {}
         }
@@ -130,17 +141,19 @@ impl EtcdEngine {
         }
         self.record = Some(seen);
         let (status, record) = (&mut service.status, seen.record);
-        (status.owner, status.epoch) =
-            (Some(self.name(record.owner).to_owned()), Some(record.epoch));
+        (status.owner, status.epoch) = (
+            Some(self.node_name(record.owner).to_owned()),
+            Some(record.epoch),
+        );
         status.current = record
             .current
             .iter()
-            .map(|node| self.name(node).to_owned())
+            .map(|node| self.node_name(node).to_owned())
             .collect();
     }
 
     /// Saves the record's revision if it is new.
-    pub(super) fn save_known(
+    pub(super) fn save_record_revision(
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
@@ -153,24 +166,30 @@ impl EtcdEngine {
         };
         let is_new =
             |saved: Known| known.record > saved.record || (known.restored && !saved.restored);
-        if std::mem::take(&mut self.known_unsaved) || self.setup.known.is_none_or(is_new) {
-            (self.setup.known, self.saving_until) = (Some(known), cx.now + SAVE_TIMEOUT);
+        if std::mem::take(&mut self.revision_save_failed) || self.setup.known.is_none_or(is_new) {
+            (self.setup.known, self.revision_save_deadline) =
+                (Some(known), cx.now + REVISION_SAVE_TIMEOUT);
             service.submit(cx, StoreJob::Save(StateFile::Known(known)));
         }
     }
 
-    pub(super) fn saved(&mut self, service: &mut Service, file: StateFile, result: JobResult) {
+    pub(super) fn state_file_saved(
+        &mut self,
+        service: &mut Service,
+        file: StateFile,
+        result: JobResult,
+    ) {
         match file {
             StateFile::Known(known) if self.setup.known == Some(known) => {
-                self.saving_until = Duration::ZERO;
-                self.known_unsaved = result.is_err();
+                self.revision_save_deadline = Duration::ZERO;
+                self.revision_save_failed = result.is_err();
                 service.schedule.wake();
             }
             StateFile::EnterManual { marker, .. } => {
                 self.entering_manual = false;
                 self.manual_error = result.err().map(|failure| failure.why);
                 if self.manual_error.is_none() {
-                    (self.setup.known, self.known_unsaved) = (None, false);
+                    (self.setup.known, self.revision_save_failed) = (None, false);
                     self.setup.manual_marker = marker.or(self.setup.manual_marker.take());
                     service.schedule.wake();
                 }
@@ -182,29 +201,35 @@ impl EtcdEngine {
         }
     }
 
-    /// The active node creates the first record once all peers have its data.
-    pub(super) fn find_record(&mut self, service: &mut Service, cx: &mut Context<'_>, drbd: &Drbd) {
+    /// Looks for the record in etcd. If there is none, the active node creates it once all peers
+    /// have its data.
+    pub(super) fn find_or_create_record(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        drbd: &Drbd,
+    ) {
         if !self.no_record {
-            return self.observe(service, cx);
+            return self.read_record_when_due(service, cx);
         }
         let active = service.primary && self.claimed;
         self.phase = if active {
-            Phase::Running
+            ServicePhase::Running
         } else {
-            Phase::Stopped
+            ServicePhase::Stopped
         };
         let config = &self.setup.config;
         if active && config.nodes.is_within(self.view.clean) && !self.in_manual_mode() {
             let first = Swap::first(self.setup.me, config.nodes, config.lease);
             return self.ask_when_due(service, cx, Request::Acquire(first));
         }
-        self.observe(service, cx);
+        self.read_record_when_due(service, cx);
         if self.setup.known.is_some() {
             self.enter_manual_mode(service, cx, None);
         }
         let why = match (&self.manual_error, drbd.primary_peer()) {
             (Some(error), _) => error.clone(),
-            _ if self.loses_writes => "DRBD's settings in the kernel are unsafe".to_owned(),
+            _ if self.may_lose_writes => "DRBD's settings in the kernel are unsafe".to_owned(),
             (_, Some(node)) => format!(
                 "{node} is active, but etcd has no record. Does failover-agent run there, with \
                  the same `endpoints` and `prefix`?"
@@ -216,17 +241,19 @@ impl EtcdEngine {
             .set_state(AgentState::NoRecord, format!("not managed yet: {why}"));
     }
 
-    /// While the record exists it still counts, and `ignore` acts like `freeze`.
+    /// Whether the cluster is disarmed with `ignore` and the record is deleted. While the record
+    /// exists it stays in force, and `ignore` acts like `freeze`.
     pub(super) fn in_manual_mode(&self) -> bool {
-        self.no_record && self.notes.has(Mode::Ignore)
+        self.no_record && self.notes.is_disarmed_as(Mode::Ignore)
     }
 
     pub(super) fn stay_manual(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         self.forget_record(service);
         service.flap_guard.resume();
-        self.observe(service, cx);
-        // Once for each deleted record, which this node may never have seen.
-        let marker = Some(self.notes.forgotten_at.to_string());
+        self.read_record_when_due(service, cx);
+        // Manual mode is entered once for each deleted record. The marker is the revision of the
+        // `forgotten` note, because this node may never have seen the record itself.
+        let marker = Some(self.notes.deleted_record_note_revision.to_string());
         let text = if self.setup.manual_marker == marker && self.setup.known.is_none() {
             self.notes.disarmed.as_ref().map(Disarmed::line)
         } else {
@@ -239,7 +266,8 @@ impl EtcdEngine {
         );
     }
 
-    /// Tells the manual commands what the last record knew.
+    /// Saves for the manual commands whether this node has all acknowledged writes, according to
+    /// the deleted record and the disk marker.
     fn enter_manual_mode(
         &mut self,
         service: &Service,
@@ -247,7 +275,7 @@ impl EtcdEngine {
         marker: Option<String>,
     ) {
         if !std::mem::replace(&mut self.entering_manual, true) {
-            let last = self.notes.forgotten.as_ref();
+            let last = self.notes.deleted_record.as_ref();
             let has_all = last.map(|last| last.current.iter().any(|node| node == cx.me()));
             let has_all = if service.disk_marker.is_set {
                 Some(false)
@@ -261,10 +289,12 @@ impl EtcdEngine {
         }
     }
 
-    /// Without a record no node takes over by itself, so this one needs no lease.
+    /// Drops the record and the state machine. Without a record no node takes over automatically,
+    /// so this node needs no lease.
     pub(super) fn forget_record(&mut self, service: &mut Service) {
-        (self.machine, self.record, self.queued) = (None, None, None);
-        (self.phase, self.switchover, self.claimed) = (Phase::Stopped, Switchover::None, false);
+        (self.state_machine, self.record, self.queued_switchover) = (None, None, None);
+        (self.phase, self.switchover, self.claimed) =
+            (ServicePhase::Stopped, Switchover::None, false);
         service.clear_stuck();
         service.status.owner = None;
         service.status.current.clear();

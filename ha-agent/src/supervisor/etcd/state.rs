@@ -9,37 +9,39 @@ use ha_arbiter::{Agent, Config, Helper, Node, Nodes, Request, Revision, Step, Ve
 use ha_failover::agent::AgentState;
 use ha_failover::placement::Fence;
 
-use super::client_lease::Reachability;
+use super::client_lease::EtcdReachability;
 use super::failed_peer::FailedPeer;
 use super::notes::{MemberStatus, Notes, SwitchoverRequest};
-use super::readiness::Check;
+use super::readiness::CachedCheck;
 use crate::host::{ClientId, EtcdSetup, StoreSetup};
-use crate::supervisor::node::{Asker, Context, TICK};
+use crate::supervisor::node::{Context, EtcdRequester, MAX_READING_INTERVAL};
 use crate::supervisor::service::{Cause, Service};
 
-/// The service on this node. Clients may get answers in every phase but `Stopped`.
+/// The state of the service on this node. Clients may get answers in every phase but `Stopped`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum ServicePhase {
     Stopped,
     Starting,
     Running,
-    /// The start has failed, and what it has left must be stopped.
+    /// The start has failed, and whatever it has mounted or started must be stopped.
     Failed,
 }
 
-/// Whether this node has lost the right to run the service. A switchover is no such case.
+/// How urgently this node must stop the service because it has lost the right to run it. A
+/// switchover is not urgent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Urgency {
+pub(super) enum StopUrgency {
     None,
-    /// The containers may shut down until the deadline.
+    /// The containers have until the lease's deadline to shut down cleanly.
     ByDeadline,
-    /// They cannot shut down, or the stop has failed.
+    /// The containers are killed at once, because the store cannot write or a stop has failed.
     Now,
 }
 
 pub(super) enum Switchover {
     None,
-    /// The target is asked whether it can start, because its last report may be out of date.
+    /// The switchover's target is asked whether it can start the store, because its last report may
+    /// be out of date.
     Asking {
         id: String,
         to: String,
@@ -52,8 +54,9 @@ pub(super) enum Switchover {
         cause: Cause,
         since: Duration,
         refusals: u32,
-        /// A stop may have changed something.
-        disturbed: bool,
+        /// A failed stop may have stopped part of the service, which must be started again if the
+        /// switchover is aborted.
+        partly_stopped: bool,
     },
 }
 
@@ -64,111 +67,127 @@ impl Switchover {
             cause,
             since,
             refusals: 0,
-            disturbed: false,
+            partly_stopped: false,
         }
     }
 }
 
 /// A call of DRBD's fence-peer handler.
-pub(super) struct Handler {
+pub(super) struct FenceHandlerCall {
     pub(super) helper: Helper,
-    /// Its first step, until it is decided that the peer may be outdated.
-    pub(super) first: Option<Step>,
-    pub(super) lost: Node,
+    /// The first step of `helper`. It is held back here until the agent has decided whether the
+    /// peer may be outdated.
+    pub(super) pending_first_step: Option<Step>,
+    pub(super) lost_peer: Node,
     pub(super) deadline: Duration,
-    /// etcd has the peer as outdated.
-    pub(super) recorded: bool,
+    /// The record in etcd now lists the lost peer as outdated.
+    pub(super) peer_is_outdated: bool,
 }
 
 /// Why the former owner is known not to answer clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Evidence {
+pub(super) enum OffEvidence {
     Fenced,
     Attested,
     SteppedDown,
 }
 
 pub(crate) struct EtcdEngine {
-    /// Its `known`, `manual_marker` and `abandoned` follow the state directory.
+    /// The store's settings. The fields `known`, `manual_marker` and `abandoned` are updated
+    /// together with their files in the state directory.
     pub(super) setup: EtcdSetup,
-    /// `None` until there is a record.
-    pub(super) machine: Option<Agent>,
-    /// Tells the tickets of one machine from those of the next.
+    /// The arbiter's state machine, or `None` while this node knows of no record.
+    pub(super) state_machine: Option<Agent>,
+    /// Counts the state machines that were started, so that a late answer to an earlier state
+    /// machine is ignored.
     pub(super) incarnation: u64,
-    /// The machine has the grace time of an earlier placement.
-    pub(super) machine_outdated: bool,
-    pub(super) phase: Phase,
-    pub(super) urgency: Urgency,
+    /// The state machine still uses the grace time of an earlier placement, and must be replaced.
+    pub(super) has_old_grace_time: bool,
+    pub(super) phase: ServicePhase,
+    pub(super) stop_urgency: StopUrgency,
+    /// DRBD's state in the last reading, as the input of the state machine.
     pub(super) view: ha_arbiter::Drbd,
-    /// The configured times with the kernel's ping times.
+    /// The configured timeouts, adjusted to the failure detection time that the kernel uses.
     pub(super) timing: Config,
-    /// By how much the last reading was late.
-    pub(super) lag: Duration,
+    /// By how much the age of the last reading exceeded what the lease's margin covers.
+    pub(super) reading_lag: Duration,
     /// The last moment at which all peers were certainly connected.
     pub(super) connected_at: Duration,
-    /// See [`Agent::set_outdated`].
-    pub(super) outdated: Nodes,
+    /// The disconnected peers that cannot take over, because DRBD has marked them Outdated: see
+    /// [`Agent::set_outdated`].
+    pub(super) outdated_nodes: Nodes,
     /// The disconnected peers that DRBD shows as Outdated, and since when.
     pub(super) marked_outdated: (Nodes, Duration),
     /// The client lease has ended, so the containers are off the network.
     pub(super) is_isolated: bool,
     /// A client lease is configured, but cannot be kept.
     pub(super) ignores_client_lease: bool,
-    pub(super) reachability: Reachability,
-    pub(super) resuming: bool,
-    /// As Primary, this node could acknowledge writes that a current peer lacks.
-    pub(super) loses_writes: bool,
-    pub(super) files_due_at: Duration,
-    pub(super) files_read_at: Duration,
-    /// Since when I/O is suspended for a lost peer, and when this agent may resume it.
-    pub(super) lost_at: Option<Duration>,
-    pub(super) thaw_at: Duration,
-    /// This owner has stepped down, and tells its peers not to wait for its lease.
+    pub(super) reachability: EtcdReachability,
+    /// A resume-io job is running.
+    pub(super) resuming_io: bool,
+    /// A premise is broken, so that this node, as Primary, could acknowledge writes that a current
+    /// peer lacks.
+    pub(super) may_lose_writes: bool,
+    pub(super) fence_setup_due_at: Duration,
+    pub(super) fence_setup_read_at: Duration,
+    /// Since when I/O is suspended because a peer was lost.
+    pub(super) peer_lost_at: Option<Duration>,
+    /// From when the agent may outdate a lost peer itself. Until then it leaves that to DRBD's
+    /// fence-peer handler.
+    pub(super) may_outdate_at: Duration,
+    /// This node has stepped down, and tells its peers that they need not wait for its lease.
     pub(super) stands_aside: bool,
-    pub(super) state_dir: Check,
-    pub(super) preflight: Check,
-    pub(super) handlers: BTreeMap<ClientId, Handler>,
-    pub(super) remind_at: Option<Duration>,
+    pub(super) state_dir: CachedCheck,
+    pub(super) preflight: CachedCheck,
+    pub(super) fence_handlers: BTreeMap<ClientId, FenceHandlerCall>,
+    /// When this node next reports the end of its resync again.
+    pub(super) resync_reminder_at: Option<Duration>,
 
+    /// The newest record in any answer to this store or its state machine.
     pub(super) record: Option<VersionedRecord>,
-    /// The last read found no record.
+    /// The last read of etcd found no record for this store.
     pub(super) no_record: bool,
-    /// When the store may next ask etcd without the machine.
-    pub(super) observe_at: Duration,
-    /// Writes wait until then for the record's revision to be saved.
-    pub(super) saving_until: Duration,
-    pub(super) known_unsaved: bool,
+    /// When the engine may next send a request of its own to etcd, apart from those of the state
+    /// machine. It is `Duration::MAX` while such a request is under way.
+    pub(super) next_request_at: Duration,
+    /// Until when a start or a resumption of I/O waits for the record's revision to be saved.
+    pub(super) revision_save_deadline: Duration,
+    pub(super) revision_save_failed: bool,
     pub(super) entering_manual: bool,
     pub(super) manual_error: Option<String>,
-    /// The ledger has this node as active. Only read while there is no record.
+    /// The ledger records this node as active. The ledger is only read while there is no record.
     pub(super) claimed: bool,
 
     pub(super) notes: Notes,
     pub(super) notes_version: u64,
-    pub(super) announced: Option<MemberStatus>,
+    /// The status that this node has last written to its note in etcd.
+    pub(super) published_member_status: Option<MemberStatus>,
     pub(super) network_up: bool,
     pub(super) networks: crate::supervisor::node::NetworkStates,
-    /// The last question of the active node whether this one can start.
-    pub(super) question: Option<String>,
-    /// Why this node gives the store up, and why the previous active node did.
+    /// The id of the active node's last question whether this node can start the store.
+    pub(super) last_question_id: Option<String>,
+    /// The fault for which this node gives the store up.
     pub(super) own_fault: Option<String>,
+    /// The fault for which the previous active node gave the store up.
     pub(super) peer_fault: Option<String>,
 
     pub(super) switchover: Switchover,
-    pub(super) queued: Option<(SwitchoverRequest, Cause)>,
-    /// The last request that was found in etcd, and the last one that this process has answered.
-    pub(super) last_request: Option<String>,
-    pub(super) last_answered: Option<String>,
+    pub(super) queued_switchover: Option<(SwitchoverRequest, Cause)>,
+    /// The id of the last switchover request that was found in etcd.
+    pub(super) last_request_id: Option<String>,
+    /// The id of the last switchover request that this process has answered.
+    pub(super) last_answered_id: Option<String>,
     pub(super) draining: bool,
     /// Since when neither the client network nor etcd has been reachable.
     pub(super) cut_off_since: Option<Duration>,
 
     /// The former owner and the new epoch, from this node's failover until its start.
     pub(super) taken_from: Option<(Node, u64)>,
-    /// The revision for which the machine has fencing evidence.
-    pub(super) proved_in: Option<Revision>,
-    pub(super) evidence: Option<Evidence>,
-    /// Preferred nodes get to query the fence device first.
+    /// The record revision for which the state machine has fencing evidence.
+    pub(super) evidence_revision: Option<Revision>,
+    pub(super) evidence: Option<OffEvidence>,
+    /// From when this node may ask the fence device whether the owner is off. Less preferred nodes
+    /// wait longer, so that a preferred node takes over first.
     pub(super) power_query_at: Duration,
     pub(super) failed_peer: FailedPeer,
 }
@@ -193,66 +212,66 @@ impl EtcdEngine {
         );
         let mut engine = EtcdEngine {
             setup: setup.clone(),
-            machine: None,
+            state_machine: None,
             incarnation: 0,
-            machine_outdated: false,
+            has_old_grace_time: false,
             phase: if store.claimed && !store.interrupted {
-                Phase::Running
+                ServicePhase::Running
             } else {
-                Phase::Stopped
+                ServicePhase::Stopped
             },
-            urgency: Urgency::None,
+            stop_urgency: StopUrgency::None,
             view: ha_arbiter::Drbd::default(),
             timing: Config::clone(&setup.config),
-            lag: Duration::ZERO,
+            reading_lag: Duration::ZERO,
             connected_at: Duration::ZERO,
-            outdated: Nodes::NONE,
+            outdated_nodes: Nodes::NONE,
             marked_outdated: (Nodes::NONE, Duration::ZERO),
             is_isolated: false,
             ignores_client_lease: false,
-            reachability: Reachability::default(),
-            resuming: false,
-            loses_writes: false,
-            files_due_at: Duration::ZERO,
-            files_read_at: Duration::ZERO,
-            lost_at: None,
-            thaw_at: Duration::ZERO,
+            reachability: EtcdReachability::default(),
+            resuming_io: false,
+            may_lose_writes: false,
+            fence_setup_due_at: Duration::ZERO,
+            fence_setup_read_at: Duration::ZERO,
+            peer_lost_at: None,
+            may_outdate_at: Duration::ZERO,
             stands_aside: false,
-            state_dir: Check::state_dir(),
-            preflight: Check::preflight(),
-            handlers: BTreeMap::new(),
-            remind_at: None,
+            state_dir: CachedCheck::state_dir(),
+            preflight: CachedCheck::preflight(),
+            fence_handlers: BTreeMap::new(),
+            resync_reminder_at: None,
             record: None,
             no_record: false,
-            observe_at: Duration::ZERO,
-            saving_until: Duration::ZERO,
-            known_unsaved: false,
+            next_request_at: Duration::ZERO,
+            revision_save_deadline: Duration::ZERO,
+            revision_save_failed: false,
             entering_manual: false,
             manual_error: None,
             claimed: store.claimed,
             notes: Notes::default(),
             notes_version: 0,
-            announced: None,
+            published_member_status: None,
             network_up: true,
             networks: Default::default(),
-            question: None,
+            last_question_id: None,
             own_fault: None,
             peer_fault: None,
             switchover: Switchover::None,
-            queued: None,
-            last_request: None,
-            last_answered: None,
+            queued_switchover: None,
+            last_request_id: None,
+            last_answered_id: None,
             draining: false,
             cut_off_since: None,
             taken_from: None,
-            proved_in: None,
+            evidence_revision: None,
             evidence: None,
             power_query_at: Duration::ZERO,
             failed_peer: FailedPeer::default(),
         };
         log_failover_time(service, &setup.config, engine.offered_client_lease(service));
         if let Some(renewed) = setup.renewed {
-            let machine = engine.start_machine(renewed);
+            let machine = engine.start_state_machine(renewed);
             if store.claimed {
                 machine.confirm_first(cx.now);
             }
@@ -260,42 +279,43 @@ impl EtcdEngine {
         engine
     }
 
-    pub(super) fn start_machine(&mut self, renewed: Duration) -> &mut Agent {
+    pub(super) fn start_state_machine(&mut self, renewed: Duration) -> &mut Agent {
         self.incarnation += 1;
-        (self.machine_outdated, self.proved_in) = (false, None);
-        self.machine
+        (self.has_old_grace_time, self.evidence_revision) = (false, None);
+        self.state_machine
             .insert(Agent::new(self.setup.me, Arc::clone(&self.setup.config), renewed).aligned())
     }
 
-    /// Begins anew, as after a restart of the agent: the service counts as not started.
-    pub(super) fn reset(&mut self, service: &mut Service) {
-        self.phase = Phase::Stopped;
-        if let Some(renewed) = self.machine.as_ref().map(Agent::renewed) {
-            self.start_machine(renewed);
+    /// Marks the service as stopped and replaces the state machine, as after a restart of the
+    /// agent. The time of the last renewal is kept.
+    pub(super) fn restart_state_machine(&mut self, service: &mut Service) {
+        self.phase = ServicePhase::Stopped;
+        if let Some(renewed) = self.state_machine.as_ref().map(Agent::renewed) {
+            self.start_state_machine(renewed);
         }
-        service.schedule.invalidate();
+        service.schedule.invalidate_readings();
     }
 
-    pub(super) fn stopped(&mut self, service: &mut Service) {
+    pub(super) fn note_service_stopped(&mut self, service: &mut Service) {
         match self.moving_to() {
-            Some(_) => self.phase = Phase::Stopped,
-            None => self.reset(service),
+            Some(_) => self.phase = ServicePhase::Stopped,
+            None => self.restart_state_machine(service),
         }
     }
 
-    pub(super) fn ask(
+    pub(super) fn ask_etcd(
         &self,
         service: &Service,
         cx: &mut Context<'_>,
-        asker: Asker,
+        requester: EtcdRequester,
         request: Request,
     ) {
         let now = cx.now;
         cx.session(self.setup.session)
-            .ask(now, &service.name, asker, request);
+            .ask(now, &service.name, requester, request);
     }
 
-    pub(super) fn name(&self, node: Node) -> &str {
+    pub(super) fn node_name(&self, node: Node) -> &str {
         self.setup.members.name(node).unwrap_or_default()
     }
 
@@ -303,9 +323,9 @@ impl EtcdEngine {
         self.setup.config.nodes.without(self.setup.me)
     }
 
-    /// The record on which the machine acts.
-    pub(super) fn seen(&self) -> Option<VersionedRecord> {
-        self.machine.as_ref()?.seen().copied()
+    /// The record as the state machine has last seen it, which may be older than `self.record`.
+    pub(super) fn seen_record(&self) -> Option<VersionedRecord> {
+        self.state_machine.as_ref()?.seen().copied()
     }
 
     pub(super) fn is_owner(&self) -> bool {
@@ -321,14 +341,14 @@ impl EtcdEngine {
     }
 
     pub(super) fn is_switching(&self) -> bool {
-        self.queued.is_some() || !matches!(self.switchover, Switchover::None)
+        self.queued_switchover.is_some() || !matches!(self.switchover, Switchover::None)
     }
 }
 
 fn log_failover_time(service: &Service, config: &Config, client_lease: Option<Duration>) {
     let by_client_lease = client_lease.zip(config.notices_loss);
     let (within, more) = match (by_client_lease, &service.resource.fence) {
-        (Some((lease, detection)), _) => (lease + detection + TICK, ""),
+        (Some((lease, detection)), _) => (lease + detection + MAX_READING_INTERVAL, ""),
         (None, Fence::Operator) => (config.takeover_within(), ""),
         (None, _) => (
             config.takeover_within() - config.lease,
@@ -344,7 +364,7 @@ fn log_failover_time(service: &Service, config: &Config, client_lease: Option<Du
     );
 }
 
-/// The name of a request in crash points.
+/// The name by which crash tests select a request to etcd as the point at which to kill the agent.
 pub(super) fn request_name(request: &Request) -> &'static str {
     match request {
         Request::Observe => "observe",

@@ -1,11 +1,16 @@
 //! A switchover from this node: the request, the question to the target, and the stop.
+//!
+//! This module only chooses the target and tracks the progress. The state machine records the
+//! target as the owner after the service has stopped here (rule 6), so the two nodes are never
+//! active together. A healthy service is stopped only after the target has answered that it can
+//! start, because the target's last published status may be out of date.
 
 use std::time::Duration;
 
 use ha_arbiter::etcd::Lifetime;
 
-use super::notes::{self, Asked, SwitchoverReply, SwitchoverRequest};
-use super::state::{EtcdEngine, Phase, Switchover};
+use super::notes::{self, ReadinessQuestion, SwitchoverReply, SwitchoverRequest};
+use super::state::{EtcdEngine, ServicePhase, Switchover};
 use crate::host::{Failure, FailureKind};
 use crate::supervisor::engine::Engine;
 use crate::supervisor::node::Context;
@@ -14,10 +19,11 @@ use crate::supervisor::service::{Cause, CauseKind, Service};
 /// How long the target may take to say whether it can start.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A stop is attempted this often, because the cause of a refusal may pass.
+/// After this many refused stops a switchover is given up. A refused stop is retried because the
+/// cause of the refusal may pass.
 const MAX_REFUSALS: u32 = 4;
 
-/// How long a stop that can wait does so for the store's lock.
+/// How long a switchover that is not urgent waits for the store's lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl EtcdEngine {
@@ -36,16 +42,16 @@ impl EtcdEngine {
                 status.description()
             ));
         };
-        let request = new_request(cx, owner, to);
+        let request = new_switchover_request(cx, owner, to);
         if self.is_owner() {
-            self.queued = Some((request.clone(), Cause::new(CauseKind::Requested, "")));
+            self.queued_switchover = Some((request.clone(), Cause::new(CauseKind::Requested, "")));
         } else if let Some(error) = &status.engine {
             return Err(error.clone());
         } else {
             self.write_note(
                 service,
                 cx,
-                notes::WISH,
+                notes::SWITCHOVER_REQUEST_NOTE,
                 Some(&request),
                 Lifetime::For(notes::REQUEST_TTL),
             );
@@ -60,7 +66,7 @@ impl EtcdEngine {
         to: Option<String>,
         cause: Cause,
     ) {
-        self.queued = Some((new_request(cx, cx.me(), to), cause));
+        self.queued_switchover = Some((new_switchover_request(cx, cx.me(), to), cause));
         service.schedule.wake();
     }
 
@@ -70,7 +76,7 @@ impl EtcdEngine {
         }
         if matches!(self.switchover, Switchover::None)
             && self.resume_switchover(service, cx.now).is_none()
-            && let Some((request, cause)) = self.queued.take()
+            && let Some((request, cause)) = self.queued_switchover.take()
         {
             self.ask_target(service, cx, request, cause);
         }
@@ -90,17 +96,21 @@ impl EtcdEngine {
             .is_some_and(|member| member.answers.as_ref() == Some(id));
         let target = match (
             &self.notes.disarmed,
-            self.target(service, Some(to), cause.kind),
+            self.choose_target(service, Some(to), cause.kind),
         ) {
             (Some(disarmed), _) => Err(disarmed.line()),
             _ if !self.is_owner() => Err(format!("{} is not the owner", cx.me())),
             _ if cause.kind == CauseKind::Network
-                && cx.node.networks.fault(cx.now, &service.networks).is_none() =>
+                && cx
+                    .node
+                    .networks
+                    .lasting_fault(cx.now, &service.networks)
+                    .is_none() =>
             {
                 Err("the client network is back".into())
             }
             _ if !answered && cx.now < *until && service.peers.contains(to) => {
-                return self.observe(service, cx);
+                return self.read_record_when_due(service, cx);
             }
             (_, Ok(_)) if !answered => Err(format!(
                 "failover-agent on {to} did not answer through etcd: it is not running, or cannot reach etcd"
@@ -117,14 +127,15 @@ impl EtcdEngine {
             why: target.err(),
         };
         let to = reply.to.as_ref().and_then(|to| self.setup.members.node(to));
-        // A stop in order would hang like the restart before it.
+        // A clean stop would hang like the container restart before it, so the recovery ladder
+        // takes over.
         if to.is_some() && cause.kind == CauseKind::Stuck {
-            service.stuck = Some(cause.text.clone());
+            service.stuck_reason = Some(cause.text.clone());
         }
         self.switchover = to.map_or(Switchover::None, |to| {
             Switchover::moving(to, cause.clone(), cx.now)
         });
-        self.reply(service, cx, reply);
+        self.publish_switchover_reply(service, cx, reply);
     }
 
     fn ask_target(
@@ -137,11 +148,11 @@ impl EtcdEngine {
         // A peer that looks unfit is asked as well, because it may have recovered.
         let to = request
             .to
-            .or_else(|| self.target(service, None, cause.kind).ok());
+            .or_else(|| self.choose_target(service, None, cause.kind).ok());
         let to = to
             .or_else(|| service.peers.first().cloned())
             .unwrap_or_default();
-        let question = Asked {
+        let question = ReadinessQuestion {
             id: request.id,
             node: to,
             preflight: cause.kind != CauseKind::Requested,
@@ -149,7 +160,7 @@ impl EtcdEngine {
         self.write_note(
             service,
             cx,
-            notes::ASKED,
+            notes::READINESS_QUESTION_NOTE,
             Some(&question),
             Lifetime::For(notes::REQUEST_TTL),
         );
@@ -162,58 +173,67 @@ impl EtcdEngine {
         };
     }
 
-    /// Continues what an earlier process had accepted, if the epoch is still the same.
+    /// Continues a switchover that an earlier agent process had accepted, if the record still has
+    /// the same epoch. Returns `Some` if it does so.
     fn resume_switchover(&mut self, service: &Service, now: Duration) -> Option<()> {
         let reply = self
             .notes
-            .heard
+            .switchover_reply
             .as_ref()
             .filter(|reply| reply.why.is_none())?;
-        if self.last_answered.is_some()
+        if self.last_answered_id.is_some()
             || reply.epoch != Some(self.record?.record.epoch)
             || !self.is_owner()
         {
             return None;
         }
-        self.last_answered = Some(reply.id.clone());
+        self.last_answered_id = Some(reply.id.clone());
         let to = self.setup.members.node(reply.to.as_ref()?)?;
-        tracing::info!(resource = %service.name, "resuming the switchover to {}", self.name(to));
+        tracing::info!(resource = %service.name, "resuming the switchover to {}", self.node_name(to));
         self.switchover = Switchover::moving(to, Cause::new(CauseKind::Requested, ""), now);
         Some(())
     }
 
     /// Gives the record to a peer, because this node owns it but cannot start.
-    pub(super) fn hand_back(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+    pub(super) fn hand_over_after_failed_start(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+    ) {
         if self.is_owner()
             && self.notes.disarmed.is_none()
             && service.is_idle()
-            && let Some(why) = service.flap_guard.why(cx.now)
-            && let Ok(to) = self.target(service, None, CauseKind::Stuck)
+            && let Some(why) = service.flap_guard.pause_reason(cx.now)
+            && let Ok(to) = self.choose_target(service, None, CauseKind::Stuck)
         {
             let cause = Cause::new(CauseKind::Stuck, format!("the start failed: {why}"));
             self.yield_to(service, cx, &to, cause);
             if self.moving_to().is_some() {
-                self.reset(service);
+                self.restart_state_machine(service);
             }
         }
     }
 
-    /// Stops a service that clients cannot reach, if the same outage hides etcd. A peer that still
-    /// reaches etcd then takes over, which rule 5 would otherwise prevent for ever.
-    pub(super) fn leave_without_etcd(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        // If a switch has failed for all nodes, none of them could take over.
+    /// Stops the service if this node has reached neither its client network nor etcd for a whole
+    /// lease. A peer that still reaches etcd then takes over, which rule 5 would otherwise prevent
+    /// for ever.
+    pub(super) fn step_down_if_cut_off(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        // If a network switch has failed for all nodes, no peer reaches etcd either, and none could
+        // take over.
         let lacks_etcd = |peer: &String| cx.host.lacks_etcd(service.resource.nodes[peer].address);
-        let possible = self.phase == Phase::Running
+        let peer_could_take_over = self.phase == ServicePhase::Running
             && !service.peers.iter().all(lacks_etcd)
             && service.status.engine.is_some()
             && self.notes.disarmed.is_none()
             && self.peers().is_within(self.view.clean)
-            && self.target(service, None, CauseKind::Network).is_ok();
+            && self
+                .choose_target(service, None, CauseKind::Network)
+                .is_ok();
         let Some(fault) = cx
             .node
             .networks
-            .fault(cx.now, &service.networks)
-            .filter(|_| possible)
+            .lasting_fault(cx.now, &service.networks)
+            .filter(|_| peer_could_take_over)
         else {
             self.cut_off_since = None;
             return;
@@ -224,8 +244,9 @@ impl EtcdEngine {
         }
     }
 
-    /// Lets the stop be repeated, escalates, or gives the switchover up.
-    pub(super) fn switchover_not_stopped(
+    /// Handles a failed stop during a switchover: allows another attempt, declares the store stuck,
+    /// or aborts the switchover.
+    pub(super) fn switchover_stop_failed(
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
@@ -235,16 +256,20 @@ impl EtcdEngine {
             cause,
             since,
             refusals,
-            disturbed,
+            partly_stopped,
             ..
         } = &mut self.switchover
         else {
             return;
         };
-        let has_ended = cause.kind == CauseKind::Network
-            && cx.node.networks.fault(cx.now, &service.networks).is_none();
+        let network_is_back = cause.kind == CauseKind::Network
+            && cx
+                .node
+                .networks
+                .lasting_fault(cx.now, &service.networks)
+                .is_none();
         let is_obstructed = matches!(failure.kind, FailureKind::Refused | FailureKind::NotBegun);
-        if has_ended && is_obstructed && service.stuck.is_none() {
+        if network_is_back && is_obstructed && service.stuck_reason.is_none() {
             return self.abort_switchover(service, cx, "the client network is back");
         }
         let is_necessary = service.must_move(cx, cause.kind);
@@ -256,17 +281,17 @@ impl EtcdEngine {
                 *refusals < MAX_REFUSALS
             }
             _ => {
-                *disturbed = true;
+                *partly_stopped = true;
                 false
             }
         };
-        if service.stuck.is_some() || (retry && cause.kind != CauseKind::Stuck) {
+        if service.stuck_reason.is_some() || (retry && cause.kind != CauseKind::Stuck) {
             return;
         }
         if cause.kind.is_outage() || (is_necessary && is_obstructed) {
-            service.stuck = Some(cause.text.clone());
+            service.stuck_reason = Some(cause.text.clone());
         } else if failure.kind == FailureKind::TimedOut {
-            service.stuck = Some(failure.why.clone());
+            service.stuck_reason = Some(failure.why.clone());
         } else {
             self.abort_switchover(service, cx, &failure.why);
         }
@@ -279,14 +304,16 @@ impl EtcdEngine {
         why: &str,
     ) {
         let Switchover::Moving {
-            cause, disturbed, ..
+            cause,
+            partly_stopped,
+            ..
         } = std::mem::replace(&mut self.switchover, Switchover::None)
         else {
             return;
         };
         service.switchover_failed(cause.kind, why);
         if let Some(reply) = service.status.heard.clone() {
-            self.reply(
+            self.publish_switchover_reply(
                 service,
                 cx,
                 SwitchoverReply {
@@ -295,27 +322,33 @@ impl EtcdEngine {
                 },
             );
         }
-        match &mut self.machine {
-            Some(machine) if !disturbed => machine.stay(),
-            // What has been stopped is started again.
-            _ => self.reset(service),
+        match &mut self.state_machine {
+            Some(machine) if !partly_stopped => machine.stay(),
+            // The failed stop may have stopped part of the service, so the service is started
+            // again.
+            _ => self.restart_state_machine(service),
         }
     }
 
-    fn reply(&mut self, service: &mut Service, cx: &mut Context<'_>, reply: SwitchoverReply) {
+    fn publish_switchover_reply(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        reply: SwitchoverReply,
+    ) {
         self.write_note(
             service,
             cx,
-            notes::HEARD,
+            notes::SWITCHOVER_REPLY_NOTE,
             Some(&reply),
             Lifetime::For(notes::REPLY_TTL),
         );
-        self.last_answered = Some(reply.id.clone());
+        self.last_answered_id = Some(reply.id.clone());
         service.status.heard = Some(reply);
     }
 }
 
-fn new_request(cx: &Context<'_>, from: &str, to: Option<String>) -> SwitchoverRequest {
+fn new_switchover_request(cx: &Context<'_>, from: &str, to: Option<String>) -> SwitchoverRequest {
     SwitchoverRequest {
         id: format!("{}-{}", cx.me(), cx.now.as_millis()),
         from: from.to_owned(),

@@ -1,32 +1,38 @@
-//! Converts DRBD's state to the input of the arbiter.
+//! Converts DRBD's state to the input of the arbiter's state machine.
+//!
+//! The owner records the nodes in `clean` as current, which allows them to take over. A peer may
+//! therefore be in `clean` only while it is connected and UpToDate, and DRBD has finished comparing
+//! the data generations. Otherwise a failover to that peer could lose acknowledged writes.
 
 use ha_arbiter::{Members, Node, Nodes};
 use ha_failover::facts::{self, Disk, PeerFacts, Role};
 
-/// What `drbd` shows, for a node that serves or does not, and has lost so many connections.
-pub(super) fn view(
+/// Builds the state machine's view of `drbd`. `serving` says whether the service may be answering
+/// clients on this node, and `losses` is the number of lost connections so far.
+pub(super) fn arbiter_view(
     drbd: &facts::Drbd,
     members: &Members,
     me: Node,
     serving: bool,
     losses: u64,
 ) -> ha_arbiter::Drbd {
-    let those = |fits: &dyn Fn(&PeerFacts) -> bool| -> Nodes {
+    let connected_peers_where = |fits: &dyn Fn(&PeerFacts) -> bool| -> Nodes {
         let fitting = drbd
             .copies()
             .filter(|(_, peer)| peer.connected() && fits(peer));
         fitting.filter_map(|(name, _)| members.node(name)).collect()
     };
-    // To have all data is not enough: writes must wait if it is lost. Differences that a verify has found are no
-    // missing writes.
-    let same = |peer: &PeerFacts| peer.all_disks(Disk::UpToDate) && !peer.busy();
-    let connected = those(&|_| true);
-    // After a boot alone DRBD does not know whether its data is the last there was. The arbiter
-    // does.
+    // A peer that has all data must also be UpToDate, because DRBD suspends writes only when it
+    // loses an UpToDate peer. Differences that an online verify has found are not missing writes,
+    // and do not matter here.
+    let is_in_sync = |peer: &PeerFacts| peer.all_disks(Disk::UpToDate) && !peer.busy();
+    let connected = connected_peers_where(&|_| true);
+    // A node that boots without its peers is only Consistent, because DRBD cannot know whether its
+    // data is the newest. The record knows that, so the disk counts as good here.
     let alone = connected.is_empty();
-    let good = |disk: Disk| disk == Disk::UpToDate || (alone && disk == Disk::Consistent);
-    let mut clean = those(&same);
-    if !drbd.volumes.is_empty() && drbd.volumes.values().all(|v| good(v.disk)) {
+    let is_usable_disk = |disk: Disk| disk == Disk::UpToDate || (alone && disk == Disk::Consistent);
+    let mut clean = connected_peers_where(&is_in_sync);
+    if !drbd.volumes.is_empty() && drbd.volumes.values().all(|v| is_usable_disk(v.disk)) {
         clean = clean.with(me);
     }
     ha_arbiter::Drbd {
@@ -35,7 +41,7 @@ pub(super) fn view(
         frozen: drbd.suspended_for_fencing,
         connected,
         clean,
-        primaries: those(&|peer| peer.role == Role::Primary),
+        primaries: connected_peers_where(&|peer| peer.role == Role::Primary),
         losses,
     }
 }
@@ -57,7 +63,7 @@ mod tests {
         peer.role = Role::Primary;
         peer.volumes.insert(0, PeerVolume::new(Disk::UpToDate));
         drbd.peers.insert("node1".into(), peer);
-        let see = |drbd: &facts::Drbd| view(drbd, &members, node2, false, 0);
+        let see = |drbd: &facts::Drbd| arbiter_view(drbd, &members, node2, false, 0);
 
         let seen = see(&drbd);
         assert_eq!(seen.connected, Nodes::only(node1));
@@ -78,13 +84,17 @@ mod tests {
             });
         });
         assert_eq!(marked.clean, members.all(), "a verify found something");
-        let unheard = with(&|drbd| {
+        let resync_end_unreported = with(&|drbd| {
             peer(drbd, &|p| {
                 let volume = p.volumes.get_mut(&0).unwrap();
                 (volume.disk, volume.replication) = (Disk::Inconsistent, Replication::SyncSource);
             });
         });
-        assert_eq!(unheard.clean, Nodes::only(node2), "all is sent");
+        assert_eq!(
+            resync_end_unreported.clean,
+            Nodes::only(node2),
+            "all is sent"
+        );
         let consistent = |drbd: &mut facts::Drbd| {
             drbd.volumes
                 .insert(0, VolumeFacts::new(0, Disk::Consistent));

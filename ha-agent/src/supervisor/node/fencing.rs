@@ -1,4 +1,13 @@
 //! Uses a peer's fence device once for all stores that wait for it.
+//!
+//! A confirmation that a node is off counts for a store only if the store had read its record
+//! before the fence job began, and the record still has that revision. A node must change the
+//! record to become active, so with any other revision it may be active again, and two nodes would
+//! answer clients.
+//!
+//! A power-on never overlaps a power-off or a confirmation for the same node, because their results
+//! would not show the node's final state. A device that has reported a connected node as off gets
+//! no new request to fence or confirm until it reports the node as on.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,55 +17,57 @@ use ha_failover::Power;
 
 use crate::host::{Job, JobResult, Name, Output, PowerAction};
 
-const RETEST: Duration = Duration::from_secs(600);
+const DEVICE_TEST_INTERVAL: Duration = Duration::from_secs(600);
 const RETRY_AFTER_FAILURE: Duration = Duration::from_secs(20);
-const POWER_POLL: Duration = Duration::from_secs(2);
+const POWER_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long the lock in etcd is kept after a store last needed it.
-const LOCK_LINGER: Duration = Duration::from_secs(5);
+/// How long the fence lock in etcd is kept after a store last needed it.
+const FENCE_LOCK_LINGER: Duration = Duration::from_secs(5);
 
-/// How long a confirmation serves stores that notice the failure later. With DRBD's default
-/// timeouts, connections notice it up to 20.5 s apart.
-const CONFIRMATION_VALID: Duration = Duration::from_secs(30);
+/// How long a confirmation that a node is off serves stores that notice its failure later. With
+/// DRBD's default timeouts, the connections of two stores notice a failure up to 20.5 s apart.
+const CONFIRMATION_VALIDITY: Duration = Duration::from_secs(30);
 
-/// The revision of each store's record. Evidence counts only for a record read before it.
-type Records = BTreeMap<Name, Revision>;
+/// The revision of each store's record. Fencing evidence counts only for a record that was read
+/// before the fence job began.
+type RecordRevisions = BTreeMap<Name, Revision>;
 
 #[derive(Default)]
 pub(crate) struct Fencing {
-    devices: BTreeMap<String, Device>,
-    records: Records,
-    /// By session.
+    devices: BTreeMap<String, FenceDevice>,
+    record_revisions: RecordRevisions,
+    /// Until when each etcd session, by index, keeps the fence lock.
     lock_until: BTreeMap<usize, Duration>,
 }
 
 #[derive(Default)]
-struct Device {
-    test: Attempt,
-    confirm: Attempt,
-    fence: Attempt,
-    power_on: Attempt,
-    /// It reported a connected node as off, so it is broken or belongs to another machine.
-    misreports: bool,
+struct FenceDevice {
+    test: PowerAttempt,
+    confirm: PowerAttempt,
+    fence: PowerAttempt,
+    power_on: PowerAttempt,
+    /// The device has reported a connected node as off, so it is broken or belongs to another
+    /// machine.
+    misreports_power: bool,
     failure: Option<String>,
-    /// The records for which the node is confirmed to be off, and until when.
-    confirmed: Records,
+    /// The record revisions for which the node is confirmed off, until `confirmed_until`.
+    confirmed_revisions: RecordRevisions,
     confirmed_until: Duration,
 }
 
 #[derive(Default)]
-struct Attempt {
-    /// What the waiting stores have asked for.
+struct PowerAttempt {
+    /// The power action that the waiting stores have asked for.
     action: Option<PowerAction>,
     waiting: Vec<Name>,
-    /// The records when it began.
-    records: Records,
+    /// The revisions of all stores' records when the job began.
+    record_revisions: RecordRevisions,
     running: bool,
     not_before: Duration,
 }
 
-impl Device {
-    fn attempt(&mut self, action: PowerAction) -> &mut Attempt {
+impl FenceDevice {
+    fn attempt(&mut self, action: PowerAction) -> &mut PowerAttempt {
         match action {
             PowerAction::Test => &mut self.test,
             PowerAction::ConfirmOff => &mut self.confirm,
@@ -67,24 +78,24 @@ impl Device {
 }
 
 impl Fencing {
-    pub(crate) fn note_record(&mut self, store: &Name, revision: Revision) {
-        self.records.insert(store.clone(), revision);
+    pub(crate) fn note_record_revision(&mut self, store: &Name, revision: Revision) {
+        self.record_revisions.insert(store.clone(), revision);
     }
 
-    /// Whether `node` was recently confirmed to be off, after the store had read its present record.
+    /// Whether `node` was recently confirmed off, after `store` had read its current record.
     pub(crate) fn is_confirmed_off(&self, now: Duration, node: &str, store: &str) -> bool {
         self.devices.get(node).is_some_and(|device| {
-            let revision = device.confirmed.get(store);
+            let revision = device.confirmed_revisions.get(store);
             now < device.confirmed_until
-                && !device.misreports
+                && !device.misreports_power
                 && revision.is_some()
-                && revision == self.records.get(store)
+                && revision == self.record_revisions.get(store)
         })
     }
 
-    /// Asks for an action in this step, and returns whether it begins. A store repeats that for as long as it needs
-    /// the result.
-    pub(crate) fn request(
+    /// Asks for a power action on `node`, and returns whether its job begins in this step. A store
+    /// repeats the request in each step for as long as it needs the result.
+    pub(crate) fn request_power_action(
         &mut self,
         now: Duration,
         node: &str,
@@ -92,14 +103,15 @@ impl Fencing {
         store: &Name,
     ) -> bool {
         let device = self.devices.entry(node.to_owned()).or_default();
-        // Otherwise the results of `on` and `off` would not tell which came last.
-        let is_free = match action {
+        // A power-on must not overlap a power-off or a confirmation, because their results would
+        // not tell which came last.
+        let has_no_conflict = match action {
             PowerAction::Test => true,
             PowerAction::On => device.confirm.action.or(device.fence.action).is_none(),
-            _ => !device.misreports && device.power_on.action.is_none(),
+            _ => !device.misreports_power && device.power_on.action.is_none(),
         };
         let attempt = device.attempt(action);
-        let begins = is_free && !attempt.running && now >= attempt.not_before;
+        let begins = has_no_conflict && !attempt.running && now >= attempt.not_before;
         if begins {
             attempt.action.get_or_insert(action);
             attempt.waiting.push(store.clone());
@@ -110,7 +122,7 @@ impl Fencing {
     pub(crate) fn due_jobs(&mut self, now: Duration) -> Vec<Job> {
         let mut jobs = Vec::new();
         for (node, device) in &mut self.devices {
-            let Device {
+            let FenceDevice {
                 test,
                 confirm,
                 fence,
@@ -122,7 +134,7 @@ impl Fencing {
                     && !attempt.running
                 {
                     attempt.running = true;
-                    attempt.records.clone_from(&self.records);
+                    attempt.record_revisions.clone_from(&self.record_revisions);
                     if matches!(action, PowerAction::Fence | PowerAction::FenceLate) {
                         tracing::warn!("fencing {node}");
                     }
@@ -140,23 +152,24 @@ impl Fencing {
         jobs
     }
 
-    /// Returns the stores that were waiting for this result.
-    pub(crate) fn finish(
+    /// Records the result of a fence device's job. Returns the stores that were waiting for it,
+    /// each with the revision that its record had when the job began.
+    pub(crate) fn power_job_ended(
         &mut self,
         now: Duration,
         node: &str,
         action: PowerAction,
         connected: bool,
         result: &JobResult,
-    ) -> Records {
+    ) -> RecordRevisions {
         let device = self.devices.entry(node.to_owned()).or_default();
         match result {
             Ok(Output::Power(Power::On)) => {
-                device.misreports = false;
-                device.confirmed.clear();
+                device.misreports_power = false;
+                device.confirmed_revisions.clear();
             }
-            Ok(Output::Power(Power::Off)) if connected && !device.misreports => {
-                device.misreports = true;
+            Ok(Output::Power(Power::Off)) if connected && !device.misreports_power => {
+                device.misreports_power = true;
                 tracing::error!(
                     "the fence device reports {node} as off although it is connected, so a \
                      failover waits for the lease; check [resource.fence]"
@@ -165,8 +178,8 @@ impl Fencing {
             Ok(Output::Fenced(evidence)) => {
                 tracing::info!("{evidence}");
                 device.failure = None;
-                device.confirmed = device.attempt(action).records.clone();
-                device.confirmed_until = now + CONFIRMATION_VALID;
+                device.confirmed_revisions = device.attempt(action).record_revisions.clone();
+                device.confirmed_until = now + CONFIRMATION_VALIDITY;
             }
             Err(failure) if action == PowerAction::Fence => {
                 let text = format!("fencing of {node} failed: {}", failure.why);
@@ -183,37 +196,37 @@ impl Fencing {
             _ => {}
         }
         let pause = match action {
-            PowerAction::Test if device.misreports => RETRY_AFTER_FAILURE,
-            PowerAction::Test => RETEST,
+            PowerAction::Test if device.misreports_power => RETRY_AFTER_FAILURE,
+            PowerAction::Test => DEVICE_TEST_INTERVAL,
             // A store whose record has changed meanwhile needs new evidence.
             _ if result.is_ok() => Duration::ZERO,
-            PowerAction::ConfirmOff => POWER_POLL,
+            PowerAction::ConfirmOff => POWER_POLL_INTERVAL,
             _ => RETRY_AFTER_FAILURE,
         };
-        let next = Attempt {
+        let next = PowerAttempt {
             not_before: now + pause,
-            ..Attempt::default()
+            ..PowerAttempt::default()
         };
         let mut ended = std::mem::replace(device.attempt(action), next);
         ended
-            .records
+            .record_revisions
             .retain(|store, _| ended.waiting.contains(store));
-        ended.records
+        ended.record_revisions
     }
 
     /// Why `node` could not be fenced since it was last connected.
-    pub(crate) fn failure(&self, node: &str) -> Option<&String> {
+    pub(crate) fn fence_failure(&self, node: &str) -> Option<&String> {
         self.devices.get(node)?.failure.as_ref()
     }
 
-    pub(crate) fn clear_failure(&mut self, node: &str) {
+    pub(crate) fn clear_fence_failure(&mut self, node: &str) {
         if let Some(device) = self.devices.get_mut(node) {
             device.failure = None;
         }
     }
 
     pub(crate) fn request_lock(&mut self, now: Duration, session: usize) {
-        self.lock_until.insert(session, now + LOCK_LINGER);
+        self.lock_until.insert(session, now + FENCE_LOCK_LINGER);
     }
 
     pub(crate) fn needs_lock(&self, session: usize) -> bool {
@@ -227,35 +240,36 @@ mod tests {
 
     const NOW: Duration = Duration::ZERO;
 
-    /// Only r0 has noticed the failure. The record of r2 changes while the device is asked.
-    fn confirmed() -> Fencing {
+    /// Confirms node1 off at the request of r0 alone. The record of r2 changes while the device is
+    /// queried.
+    fn fencing_with_confirmation() -> Fencing {
         let mut fencing = Fencing::default();
         for store in ["r0", "r1", "r2"] {
-            fencing.note_record(&store.into(), Revision(1));
+            fencing.note_record_revision(&store.into(), Revision(1));
         }
-        fencing.request(NOW, "node1", PowerAction::ConfirmOff, &"r0".into());
+        fencing.request_power_action(NOW, "node1", PowerAction::ConfirmOff, &"r0".into());
         assert_eq!(fencing.due_jobs(NOW).len(), 1);
-        fencing.note_record(&"r2".into(), Revision(2));
+        fencing.note_record_revision(&"r2".into(), Revision(2));
         let off = Ok(Output::Fenced(String::new()));
-        let waiting = fencing.finish(NOW, "node1", PowerAction::ConfirmOff, true, &off);
+        let waiting = fencing.power_job_ended(NOW, "node1", PowerAction::ConfirmOff, true, &off);
         assert_eq!(waiting, [("r0".into(), Revision(1))].into());
         fencing
     }
 
     #[test]
     fn one_confirmation_serves_every_record_read_before_it() {
-        let fencing = confirmed();
+        let fencing = fencing_with_confirmation();
         let served = ["r1", "r2", "r3"].map(|store| fencing.is_confirmed_off(NOW, "node1", store));
         assert_eq!(served, [true, false, false]);
         assert!(!fencing.is_confirmed_off(NOW, "node3", "r1"));
-        assert!(!fencing.is_confirmed_off(CONFIRMATION_VALID, "node1", "r1"));
+        assert!(!fencing.is_confirmed_off(CONFIRMATION_VALIDITY, "node1", "r1"));
     }
 
     #[test]
     fn a_running_node_or_a_wrong_device_voids_the_confirmation() {
         for power in [Power::On, Power::Off] {
-            let mut fencing = confirmed();
-            fencing.finish(
+            let mut fencing = fencing_with_confirmation();
+            fencing.power_job_ended(
                 NOW,
                 "node1",
                 PowerAction::Test,

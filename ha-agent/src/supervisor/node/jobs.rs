@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use crate::host::{Failure, FailureKind, Host, Job, JobId};
 
-/// On a busy node a step may overrun its own deadline by this much.
+/// On a busy node, a step of an operation may overrun its own deadline by this much.
 const STEP_OVERRUN: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct Jobs {
     last_id: JobId,
+    /// Each running job with its deadline.
     running: BTreeMap<JobId, (Job, Duration)>,
 }
 
@@ -23,12 +24,13 @@ impl Jobs {
         self.last_id
     }
 
-    /// `None` if the job was already given up.
+    /// Removes a job whose result has arrived. Returns `None` if the job has already timed out.
     pub(crate) fn finish(&mut self, id: JobId) -> Option<Job> {
         self.running.remove(&id).map(|(job, _)| job)
     }
 
-    /// `None` if the job was already given up.
+    /// Postpones the deadline of a job that has reported progress. Returns `None` if the job has
+    /// already timed out.
     pub(crate) fn extend(&mut self, id: JobId, step_ends: Duration) -> Option<&Job> {
         let (job, deadline) = self.running.get_mut(&id)?;
         *deadline = step_ends.saturating_add(STEP_OVERRUN).max(*deadline);
@@ -36,7 +38,7 @@ impl Jobs {
     }
 
     /// Sets the time by which the job must end or report progress.
-    pub(crate) fn limit(&mut self, id: JobId, at: Duration) {
+    pub(crate) fn set_deadline(&mut self, id: JobId, at: Duration) {
         if let Some((_, deadline)) = self.running.get_mut(&id) {
             *deadline = at;
         }

@@ -1,4 +1,5 @@
-//! Probes each client network once for all stores, and damps the results.
+//! Probes each client network once for all stores. A change of a network's state counts only after
+//! it has lasted, so that a brief outage moves no store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,32 +8,34 @@ use ha_failover::placement::ClientNetwork;
 
 use crate::host::{Job, JobResult, Output};
 
-const INTERVAL: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a network must stay down, or up again, before that counts.
+/// How long a network must stay down, or up again, before the change counts.
 const DAMPING: Duration = Duration::from_secs(10);
 
-/// An older result says nothing.
-const MAX_AGE: Duration = Duration::from_secs(8);
+/// How long a probe result is valid. After that, the network's state is unknown.
+const MAX_PROBE_AGE: Duration = Duration::from_secs(8);
 
 #[derive(Default)]
-pub(crate) struct Networks(BTreeMap<ClientNetwork, Network>);
+pub(crate) struct Networks(BTreeMap<ClientNetwork, ProbedNetwork>);
 
 #[derive(Default)]
-struct Network {
+struct ProbedNetwork {
     fault: Option<String>,
-    /// When `fault` will have been set, or unset, for long enough.
+    /// When the network's current state, up or down, will have lasted for [`DAMPING`].
     stable_at: Duration,
     expires_at: Duration,
-    probe_at: Duration,
-    /// When the running probe began, and the last one that has ended.
+    next_probe_at: Duration,
+    /// When the running probe began.
     probing_since: Duration,
+    /// When the last completed probe began.
     probed_at: Duration,
     /// A store waits for a probe that begins after this time.
-    wanted_after: Option<Duration>,
+    probe_wanted_after: Option<Duration>,
 }
 
-/// The interfaces of a store's networks by their lasting state.
+/// The interfaces of a store's client networks, sorted by whether they have been up or down for at
+/// least [`DAMPING`].
 #[derive(Debug, Default)]
 pub(crate) struct NetworkStates {
     pub(crate) up: BTreeSet<String>,
@@ -40,14 +43,20 @@ pub(crate) struct NetworkStates {
 }
 
 impl NetworkStates {
-    /// Whether a node whose working interfaces are `theirs` would reach more of the networks `of` than this one.
-    pub(crate) fn is_bettered_by(&self, theirs: &BTreeSet<String>, of: &[ClientNetwork]) -> bool {
-        let mut lacking = of
+    /// Whether a peer with the working interfaces `peer_up` is the better place for a store that
+    /// uses `networks`. It is if it reaches all of them, or if it reaches a network that is down
+    /// here and lacks only networks that are down here too.
+    pub(crate) fn is_peer_better(
+        &self,
+        peer_up: &BTreeSet<String>,
+        networks: &[ClientNetwork],
+    ) -> bool {
+        let mut lacking = networks
             .iter()
-            .filter(|it| !theirs.contains(&it.interface))
+            .filter(|it| !peer_up.contains(&it.interface))
             .peekable();
         lacking.peek().is_none()
-            || (!self.down.is_disjoint(theirs)
+            || (!self.down.is_disjoint(peer_up)
                 && lacking.all(|it| self.down.contains(&it.interface)))
     }
 }
@@ -63,34 +72,40 @@ impl Networks {
 
     pub(crate) fn due_jobs(&mut self, now: Duration) -> Vec<Job> {
         let mut jobs = Vec::new();
-        for (network, state) in self.0.iter_mut().filter(|(_, state)| now >= state.probe_at) {
-            (state.probe_at, state.probing_since) = (Duration::MAX, now);
+        for (network, state) in self
+            .0
+            .iter_mut()
+            .filter(|(_, state)| now >= state.next_probe_at)
+        {
+            (state.next_probe_at, state.probing_since) = (Duration::MAX, now);
             jobs.push(Job::ProbeNetwork(network.clone()));
         }
         jobs
     }
 
-    pub(crate) fn probe_now(&mut self, now: Duration, of: &[ClientNetwork]) {
+    pub(crate) fn probe_now(&mut self, now: Duration, networks: &[ClientNetwork]) {
         for (_, state) in self
             .0
             .iter_mut()
-            .filter(|(network, _)| of.contains(network))
+            .filter(|(network, _)| networks.contains(network))
         {
-            state.wanted_after = Some(now);
-            if state.probe_at != Duration::MAX {
-                state.probe_at = now;
+            state.probe_wanted_after = Some(now);
+            if state.next_probe_at != Duration::MAX {
+                state.next_probe_at = now;
             }
         }
     }
 
-    pub(crate) fn probed_since(&self, at: Duration, of: &[ClientNetwork]) -> bool {
-        of.iter()
+    pub(crate) fn probed_since(&self, at: Duration, networks: &[ClientNetwork]) -> bool {
+        networks
+            .iter()
             .filter_map(|network| self.0.get(network))
             .all(|state| state.probed_at >= at)
     }
 
-    /// Returns whether a store waits for this result.
-    pub(crate) fn finish(
+    /// Records the result of a probe. Returns whether a store was waiting for a probe of this
+    /// network.
+    pub(crate) fn probe_ended(
         &mut self,
         now: Duration,
         network: &ClientNetwork,
@@ -99,12 +114,14 @@ impl Networks {
         let Some(state) = self.0.get_mut(network) else {
             return false;
         };
-        let is_awaited = state.wanted_after.is_some();
+        let is_awaited = state.probe_wanted_after.is_some();
         state.probed_at = state.probing_since;
-        state.wanted_after.take_if(|at| *at <= state.probed_at);
-        state.probe_at = match state.wanted_after {
+        state
+            .probe_wanted_after
+            .take_if(|at| *at <= state.probed_at);
+        state.next_probe_at = match state.probe_wanted_after {
             Some(_) => now,
-            None => Duration::from_secs(now.as_secs()) + INTERVAL,
+            None => Duration::from_secs(now.as_secs()) + PROBE_INTERVAL,
         };
         let Ok(Output::Network(fault)) = result else {
             return is_awaited;
@@ -116,47 +133,56 @@ impl Networks {
                 None => tracing::info!("the client network on {} is back", network.interface),
             }
         }
-        (state.fault, state.expires_at) = (fault, now + MAX_AGE);
+        (state.fault, state.expires_at) = (fault, now + MAX_PROBE_AGE);
         is_awaited
     }
 
-    /// The first fault that the last probes have found, however briefly it has lasted.
-    pub(crate) fn last_fault(&self, now: Duration, of: &[ClientNetwork]) -> Option<&str> {
-        let states = of.iter().filter_map(|network| self.0.get(network));
+    /// The first fault that the latest probes of `networks` have found, even if it has only just
+    /// begun.
+    pub(crate) fn latest_probe_fault(
+        &self,
+        now: Duration,
+        networks: &[ClientNetwork],
+    ) -> Option<&str> {
+        let states = networks.iter().filter_map(|network| self.0.get(network));
         states
             .filter(|state| now < state.expires_at)
             .find_map(|state| state.fault.as_deref())
     }
 
-    /// The first lasting fault among these networks.
-    pub(crate) fn fault(&self, now: Duration, of: &[ClientNetwork]) -> Option<&str> {
-        of.iter()
-            .find_map(|network| self.stable(now, network)?.fault.as_deref())
+    /// The first fault among `networks` that has lasted for at least [`DAMPING`].
+    pub(crate) fn lasting_fault(&self, now: Duration, networks: &[ClientNetwork]) -> Option<&str> {
+        networks
+            .iter()
+            .find_map(|network| self.stable_state(now, network)?.fault.as_deref())
     }
 
-    /// Whether all these networks are known to have worked for a while.
-    pub(crate) fn are_up(&self, now: Duration, of: &[ClientNetwork]) -> bool {
-        of.iter()
-            .all(|network| self.stable(now, network).is_some_and(|n| n.fault.is_none()))
+    /// Whether all `networks` are known to work, and none has recovered within [`DAMPING`].
+    pub(crate) fn all_networks_up(&self, now: Duration, networks: &[ClientNetwork]) -> bool {
+        networks.iter().all(|network| {
+            self.stable_state(now, network)
+                .is_some_and(|n| n.fault.is_none())
+        })
     }
 
-    /// The interfaces of those among these networks that have worked for a while, and of those that have failed.
-    pub(crate) fn states(&self, now: Duration, of: &[ClientNetwork]) -> NetworkStates {
-        let with = |has_fault| {
-            let found = of.iter().filter(|it| {
-                self.stable(now, it)
+    /// Sorts the interfaces of `networks` into up and down. A network whose state is unknown or has
+    /// only just changed is in neither set.
+    pub(crate) fn states(&self, now: Duration, networks: &[ClientNetwork]) -> NetworkStates {
+        let interfaces_with_fault = |has_fault| {
+            let found = networks.iter().filter(|it| {
+                self.stable_state(now, it)
                     .is_some_and(|n| n.fault.is_some() == has_fault)
             });
             BTreeSet::from_iter(found.map(|it| it.interface.clone()))
         };
-        let down = with(true);
+        let down = interfaces_with_fault(true);
         NetworkStates {
-            up: &with(false) - &down,
+            up: &interfaces_with_fault(false) - &down,
             down,
         }
     }
 
-    fn stable(&self, now: Duration, network: &ClientNetwork) -> Option<&Network> {
+    fn stable_state(&self, now: Duration, network: &ClientNetwork) -> Option<&ProbedNetwork> {
         self.0
             .get(network)
             .filter(|n| (n.stable_at..n.expires_at).contains(&now))
@@ -183,7 +209,7 @@ mod tests {
             ("", false),
         ] {
             assert_eq!(
-                here.is_bettered_by(&set(theirs), &networks),
+                here.is_peer_better(&set(theirs), &networks),
                 is_better,
                 "{theirs}"
             );

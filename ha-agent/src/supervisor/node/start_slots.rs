@@ -1,39 +1,42 @@
-//! Limits how many stores start at a time. More would take the CPU from the lease renewals.
+//! Limits how many stores start at a time, because too many starts would take the CPU from the
+//! lease renewals.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::host::Name;
 
-const SLOTS: usize = 16;
+const MAX_PARALLEL_STARTS: usize = 16;
 
-/// A start without progress for so long is probably waiting, and lets the next one begin.
-const STALL: Duration = Duration::from_secs(10);
+/// A start that makes no progress for this long is probably waiting for something, and loses its
+/// slot to the next store.
+const SLOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct StartSlots {
-    /// Each with its expiry.
+    /// The stores that hold a slot, each with the time at which its slot expires.
     taken: BTreeMap<Name, Duration>,
     waiting: BTreeSet<Name>,
 }
 
 impl StartSlots {
-    /// Whether `store` may start now. If not, it is among the next to be woken.
+    /// Takes a slot and returns `true` if `store` may start now. Otherwise the store is queued, and
+    /// is woken when a slot is free.
     pub(crate) fn take(&mut self, now: Duration, store: &Name) -> bool {
         self.release(store);
-        let free = self.free(now) > 0;
-        if free {
-            self.taken.insert(store.clone(), now + STALL);
+        let has_slot = self.free_slots(now) > 0;
+        if has_slot {
+            self.taken.insert(store.clone(), now + SLOT_TIMEOUT);
         } else {
             self.waiting.insert(store.clone());
         }
-        free
+        has_slot
     }
 
     /// Notes that the operation of `store` has made progress.
     pub(crate) fn extend(&mut self, now: Duration, store: &str) {
         if let Some(until) = self.taken.get_mut(store) {
-            *until = now + STALL;
+            *until = now + SLOT_TIMEOUT;
         }
     }
 
@@ -43,15 +46,15 @@ impl StartSlots {
     }
 
     /// Removes as many stores from the queue as there are free slots.
-    pub(crate) fn next_in_line(&mut self, now: Duration) -> Vec<Name> {
-        (0..self.free(now))
+    pub(crate) fn dequeue_for_free_slots(&mut self, now: Duration) -> Vec<Name> {
+        (0..self.free_slots(now))
             .map_while(|_| self.waiting.pop_first())
             .collect()
     }
 
-    fn free(&mut self, now: Duration) -> usize {
+    fn free_slots(&mut self, now: Duration) -> usize {
         self.taken.retain(|_, until| now < *until);
-        SLOTS - self.taken.len()
+        MAX_PARALLEL_STARTS - self.taken.len()
     }
 }
 
@@ -59,33 +62,33 @@ impl StartSlots {
 mod tests {
     use super::*;
 
-    /// Stores r0 to r15 have the slots; r16 and r17 wait.
-    fn full() -> StartSlots {
+    /// Returns slots that r0 to r15 hold, with r16 and r17 in the queue.
+    fn full_slots() -> StartSlots {
         let mut slots = StartSlots::default();
-        for n in 0..SLOTS + 2 {
+        for n in 0..MAX_PARALLEL_STARTS + 2 {
             let store = format!("r{n}").into();
-            assert_eq!(slots.take(Duration::ZERO, &store), n < SLOTS);
+            assert_eq!(slots.take(Duration::ZERO, &store), n < MAX_PARALLEL_STARTS);
         }
         slots
     }
 
     #[test]
     fn each_finished_start_admits_one_store() {
-        let (mut slots, now) = (full(), Duration::from_secs(1));
-        assert!(slots.next_in_line(now).is_empty());
+        let (mut slots, now) = (full_slots(), Duration::from_secs(1));
+        assert!(slots.dequeue_for_free_slots(now).is_empty());
         assert!(slots.take(now, &"r0".into()), "it has its slot already");
         slots.release("r0");
-        assert_eq!(slots.next_in_line(now), ["r16".into()]);
+        assert_eq!(slots.dequeue_for_free_slots(now), ["r16".into()]);
         assert!(slots.take(now, &"r16".into()));
         assert!(!slots.take(now, &"r17".into()));
     }
 
     #[test]
     fn a_slow_start_keeps_its_slot_and_a_stalled_one_does_not() {
-        let mut slots = full();
-        for n in 1..SLOTS {
-            slots.extend(STALL / 2, &format!("r{n}"));
+        let mut slots = full_slots();
+        for n in 1..MAX_PARALLEL_STARTS {
+            slots.extend(SLOT_TIMEOUT / 2, &format!("r{n}"));
         }
-        assert_eq!(slots.next_in_line(STALL), ["r16".into()]);
+        assert_eq!(slots.dequeue_for_free_slots(SLOT_TIMEOUT), ["r16".into()]);
     }
 }

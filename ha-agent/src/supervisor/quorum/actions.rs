@@ -1,4 +1,12 @@
-//! Polls the state machine, and carries out its actions.
+//! Polls the quorum engine's state machine, and carries out its actions.
+//!
+//! Outside manual mode, a node that is Primary, has the store mounted or is starting it must have a
+//! deadline at which its containers are killed. [`QuorumEngine::poll_state_machine`] sets that
+//! deadline, which moves forward only while the node has quorum or nothing of the service. Without
+//! it, a node that has lost quorum could keep answering clients beside its successor.
+//!
+//! A start must not promote this node while its vote is in doubt. The peer may then have kept
+//! quorum alone, and both nodes would write.
 
 use std::time::Duration;
 
@@ -7,18 +15,22 @@ use ha_failover::agent::AgentState;
 use ha_failover::disarmed::Disarmed;
 use ha_failover::facts::Drbd;
 
-use super::state::{QuorumEngine, config, given_up, set_reset};
+use super::state::{
+    QuorumEngine, has_given_up_connecting, set_silence_and_reset, state_machine_config,
+};
 use crate::host::{Failure, FailureKind, Operation};
 use crate::supervisor::node::Context;
 use crate::supervisor::service::Service;
 
 impl QuorumEngine {
     pub(super) fn decide(&mut self, service: &mut Service, cx: &mut Context<'_>, drbd: &Drbd) {
-        let config = config(service);
-        // It can write nothing, so the node needs no reset once the containers are silent.
-        if !self.seen.primary
+        let config = state_machine_config(service);
+        // DRBD has demoted this node, and the store is still mounted shortly before the deadline.
+        // The store cannot write, so an eviction silences the containers and spares the node a
+        // reset.
+        if !self.observation.primary
             && self.local.mounted
-            && cx.now + config.stop * 3 / 4 >= self.machine.until(&config)
+            && cx.now + config.stop * 3 / 4 >= self.state_machine.until(&config)
         {
             return service.evict(cx, "DRBD has demoted it, and it has not stopped yet");
         }
@@ -27,16 +39,16 @@ impl QuorumEngine {
                 AgentState::Busy,
                 format!("`failover {command}` is in progress"),
             );
-            self.machine.refused(cx.now, &config);
-            self.unexamined = true;
-            return self.guard_only(service, cx.now);
+            self.state_machine.refused(cx.now, &config);
+            self.needs_journal_check = true;
+            return self.update_deadlines_only(service, cx.now);
         }
         if service.is_idle()
-            && std::mem::take(&mut self.unexamined)
-            && self.seen.primary
-            && self.seen.quorum
+            && std::mem::take(&mut self.needs_journal_check)
+            && self.observation.primary
+            && self.observation.quorum
         {
-            service.begin(cx, Operation::Examine, None);
+            service.begin_operation(cx, Operation::Examine, None);
         }
         if service.is_stopping()
             || matches!(
@@ -44,108 +56,121 @@ impl QuorumEngine {
                 Some(Operation::Switch(_) | Operation::Examine)
             )
         {
-            if self.seen.primary && !self.seen.quorum {
-                service.interrupt(cx);
+            if self.observation.primary && !self.observation.quorum {
+                service.interrupt_operation(cx);
             }
-            return self.guard_only(service, cx.now);
+            return self.update_deadlines_only(service, cx.now);
         }
-        // The containers were silenced, but this node may keep the store after all.
+        // The containers were killed at a deadline, but this node may keep the store after all, so
+        // the service must be started again.
         if service.is_idle() && std::mem::take(&mut service.silenced) {
-            (self.incomplete, self.seen.whole) = (true, false);
+            (self.service_incomplete, self.observation.whole) = (true, false);
         }
-        let action = self.poll(service, cx.now, self.seen);
-        if action != Action::LetGo && given_up(drbd) {
+        let action = self.poll_state_machine(service, cx.now, self.observation);
+        if action != Action::LetGo && has_given_up_connecting(drbd) {
             service.bring_up(cx);
         }
-        // A delayed start must not promote on the strength of a vote that no longer counts.
-        if service.is_starting() && !self.seen.primary && self.seen.uncounted {
-            service.interrupt(cx);
+        // This node's vote has come into doubt since the start began, so the start must be
+        // cancelled before it promotes.
+        if service.is_starting() && !self.observation.primary && self.observation.uncounted {
+            service.interrupt_operation(cx);
         }
         self.settled = action == Action::Rest(WaitReason::Serves);
         service.status.why = None;
         match action {
             Action::LetGo => self.step_down(service, cx, drbd),
-            Action::Take => self.take(service, cx),
+            Action::Take => self.start_if_allowed(service, cx),
             Action::Rest(why) => self.report_wait(service, cx, why, drbd),
         }
-        self.advance_move(service, cx);
+        self.advance_switchover(service, cx);
     }
 
-    /// Keeps only the deadlines up to date, while something else changes the service. The node is
-    /// reset if it lacks quorum for too long, and not because that work is slow.
-    pub(super) fn guard_only(&mut self, service: &mut Service, now: Duration) {
-        self.poll(
+    /// Updates the deadlines and ignores the state machine's action, for use while a command or an
+    /// operation changes the service. The node is then reset if it lacks quorum for too long, but
+    /// not because that work is slow.
+    pub(super) fn update_deadlines_only(&mut self, service: &mut Service, now: Duration) {
+        self.poll_state_machine(
             service,
             now,
             Observation {
                 whole: true,
                 left: self.local.mounted,
-                ..self.seen
+                ..self.observation
             },
         );
     }
 
-    fn poll(&mut self, service: &mut Service, now: Duration, seen: Observation) -> Action {
-        let config = config(service);
-        let action = self.machine.poll(now, &config, &seen);
-        if let Some(at) = self.machine.next_poll(now, &config, &seen) {
+    fn poll_state_machine(
+        &mut self,
+        service: &mut Service,
+        now: Duration,
+        seen: Observation,
+    ) -> Action {
+        let config = state_machine_config(service);
+        let action = self.state_machine.poll(now, &config, &seen);
+        if let Some(at) = self.state_machine.next_poll(now, &config, &seen) {
             service.schedule.wake_at(now, at);
         }
-        // A start promotes by itself, perhaps before the next reading.
+        // A start includes the promotion, which may happen before the next reading shows it.
         let starting = service.is_starting() || action == Action::Take;
-        let exposed = seen.primary || self.local.mounted || starting;
-        set_reset(service, exposed.then(|| self.machine.until(&config)));
-        // With a weak quorum, no peer can be promoted while all are connected.
+        let may_answer_clients = seen.primary || self.local.mounted || starting;
+        set_silence_and_reset(
+            service,
+            may_answer_clients.then(|| self.state_machine.until(&config)),
+        );
+        // A weak `quorum` setting leaves time for a clean stop while all nodes are connected,
+        // because DRBD promotes no peer then.
         let connected = |drbd: &Drbd| drbd.connected() && !drbd.lacks_quorum();
-        let has_time = seen.quorum
+        let can_stop_cleanly = seen.quorum
             || (self.weak_quorum.is_some() && service.drbd.as_deref().is_some_and(connected));
-        if action == Action::LetGo && (seen.served || !has_time) {
+        if action == Action::LetGo && (seen.served || !can_stop_cleanly) {
             service.deadlines.silence = Some(Duration::ZERO);
         }
         action
     }
 
-    fn take(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+    fn start_if_allowed(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         if service.may_start(cx.now)
-            && (self.seen.primary || self.may_promote(service, cx))
+            && (self.observation.primary || self.may_promote(service, cx))
             && cx.take_start_slot(&service.name)
         {
-            self.incomplete = true;
+            self.service_incomplete = true;
             let reason = service
                 .failover_reason()
                 .map(|lost| format!("{lost}; it has no quorum, and was not fenced"))
-                // A switchover starts the store by itself.
+                // A switchover would have started the store itself, so a former active peer must
+                // have stepped down.
                 .or_else(|| {
                     Some(format!(
                         "{} has stepped down, and was not fenced",
-                        service.former.as_ref()?
+                        service.former_active_peer.as_ref()?
                     ))
                 });
-            service.begin(
+            service.begin_operation(
                 cx,
                 Operation::Start {
                     epoch: None,
                     routine: reason.is_none(),
                     requested: false,
-                    from: service.former.clone(),
+                    from: service.former_active_peer.clone(),
                 },
                 reason,
             );
-        } else if !self.seen.primary && !service.is_starting() {
+        } else if !self.observation.primary && !service.is_starting() {
             service.clear_deadlines();
         }
     }
 
-    /// If not, reports why.
+    /// Whether this node may become Primary now. If it may not, sets the status to the reason.
     fn may_promote(&mut self, service: &mut Service, cx: &mut Context<'_>) -> bool {
-        if let Some(line) = service.flap_guard.line(cx.now) {
+        if let Some(line) = service.flap_guard.pause_status_text(cx.now) {
             service.status.set_state(AgentState::Blocked, line);
             return false;
         }
         // The last active node restarts its own service even while disarmed.
         let is_failover = self.setup.last_active.as_deref() != Some(cx.me());
         let status = &service.status;
-        let why_not = if self.rejoins.is_waiting(cx.now) {
+        let why_not = if self.rejoin_queries.is_waiting(cx.now) {
             Some("checking whether the rejoined peers are disarmed".to_owned())
         } else if !is_failover {
             (cx.now < self.yield_until).then(|| "leaving the store to a peer".to_owned())
@@ -155,11 +180,12 @@ impl QuorumEngine {
                 .clone()
                 .or_else(|| status.disarmed.as_ref().map(Disarmed::line))
         };
-        if let Some(why) = service.unavailable(cx).or(why_not) {
+        if let Some(why) = service.why_unavailable(cx).or(why_not) {
             service.report_not_ready(&why);
             return false;
         }
-        // A failover that crashes this node before its claim leaves the epoch unchanged.
+        // The boot id is part of the attempt's name, because a failover that crashes this node
+        // before it claims the store leaves the epoch unchanged, and must still count.
         !is_failover
             || service.count_failover(cx, &format!("{} {}", self.setup.boot_id, self.local.epoch))
     }
@@ -171,11 +197,11 @@ impl QuorumEngine {
         failure: Failure,
         cancelled: bool,
     ) {
-        let config = config(service);
-        service.keeps_failing(cx.now, &failure.why);
+        let config = state_machine_config(service);
+        service.note_start_or_stop_failure(cx.now, &failure.why);
         match failure.kind {
-            FailureKind::NotPromoted => self.machine.promotion_refused(cx.now, &config),
-            _ => self.machine.refused(cx.now, &config),
+            FailureKind::NotPromoted => self.state_machine.promotion_refused(cx.now, &config),
+            _ => self.state_machine.refused(cx.now, &config),
         }
         if cancelled
             || matches!(
@@ -183,7 +209,7 @@ impl QuorumEngine {
                 FailureKind::NotPromoted | FailureKind::NotBegun
             )
         {
-            self.refusal = Some(failure.why);
+            self.promotion_refusal = Some(failure.why);
         } else {
             service.start_failed(cx.now, failure.why);
             service.step_down(cx, "the start failed", false, None);

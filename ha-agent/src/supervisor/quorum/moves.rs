@@ -1,21 +1,27 @@
 //! Switchovers of a quorum store, which reach the target by ssh, and the system's shutdown.
+//!
+//! At a shutdown the store is stopped, and DRBD is taken down, while the node is still connected,
+//! so that the peers keep their quorum. Before that, the active node waits a limited time until the
+//! peer is sure that its vote counts. Otherwise the peer would not take over.
 
 use ha_failover::agent::AgentState;
 
-use super::state::{Move, QuorumEngine, Shutdown};
+use super::state::{QuorumEngine, ShutdownStage, SwitchoverStage};
 use crate::host::{FailedNodes, Failure, FailureKind, JobResult, Operation, StoreJob};
 use crate::supervisor::engine::Engine;
 use crate::supervisor::node::Context;
 use crate::supervisor::service::{Cause, CauseKind, Service};
 
 impl QuorumEngine {
-    pub(super) fn advance_move(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+    pub(super) fn advance_switchover(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         if !self.settled {
-            (self.failed_nodes, self.moving) = (None, Move::None);
+            (self.failed_nodes, self.switchover) = (None, SwitchoverStage::None);
         } else if self.failed_nodes.is_none() {
             self.failed_nodes = Some(FailedNodes::new());
             service.submit(cx, StoreJob::ReadFailedNodes);
-        } else if let (Move::Ready(to, cause), true) = (&self.moving, service.is_idle()) {
+        } else if let (SwitchoverStage::Ready(to, cause), true) =
+            (&self.switchover, service.is_idle())
+        {
             self.begin_switch(service, cx, to.clone(), cause.clone());
         }
     }
@@ -31,8 +37,8 @@ impl QuorumEngine {
             AgentState::SwitchingOver,
             format!("switching over to {to}: {}", cause.text),
         );
-        service.begin(cx, Operation::Switch(to), Some(cause.reason(cx.me())));
-        self.moving = Move::Running(cause);
+        service.begin_operation(cx, Operation::Switch(to), Some(cause.reason(cx.me())));
+        self.switchover = SwitchoverStage::Running(cause);
     }
 
     pub(super) fn check_target(
@@ -43,11 +49,13 @@ impl QuorumEngine {
         cause: Cause,
     ) {
         service.submit(cx, StoreJob::AskStandby(to.to_owned()));
-        self.moving = Move::Checking(to.to_owned(), cause);
+        self.switchover = SwitchoverStage::CheckingTarget(to.to_owned(), cause);
     }
 
     pub(super) fn target_checked(&mut self, service: &mut Service, result: JobResult) {
-        let Move::Checking(to, cause) = std::mem::replace(&mut self.moving, Move::None) else {
+        let SwitchoverStage::CheckingTarget(to, cause) =
+            std::mem::replace(&mut self.switchover, SwitchoverStage::None)
+        else {
             return;
         };
         match result {
@@ -55,7 +63,8 @@ impl QuorumEngine {
                 service.switchover_failed(cause.kind, &format!("{to}: {}", failure.why))
             }
             Ok(_) => {
-                (service.stuck, service.hung) = (Some(cause.text), cause.kind == CauseKind::Stuck)
+                (service.stuck_reason, service.last_operation_hung) =
+                    (Some(cause.text), cause.kind == CauseKind::Stuck)
             }
         }
         service.schedule.wake();
@@ -68,11 +77,13 @@ impl QuorumEngine {
         to: String,
         failure: &Failure,
     ) {
-        let Move::Running(cause) = std::mem::replace(&mut self.moving, Move::None) else {
+        let SwitchoverStage::Running(cause) =
+            std::mem::replace(&mut self.switchover, SwitchoverStage::None)
+        else {
             return;
         };
         let is_obstructed = matches!(failure.kind, FailureKind::NotBegun | FailureKind::InUse);
-        self.unexamined |= !is_obstructed;
+        self.needs_journal_check |= !is_obstructed;
         service.switchover_failed(cause.kind, &format!("{to}: {}", failure.why));
         match (cause.kind, failure.kind) {
             (kind, _) if is_obstructed => {
@@ -81,7 +92,9 @@ impl QuorumEngine {
                     self.check_target(service, cx, &to, cause);
                 }
             }
-            (kind, FailureKind::TimedOut) if kind.is_fault() => service.stuck = Some(cause.text),
+            (kind, FailureKind::TimedOut) if kind.is_fault() => {
+                service.stuck_reason = Some(cause.text)
+            }
             (CauseKind::Container, FailureKind::Failed) => {
                 self.add_failed_node(service, cx, to, &failure.why)
             }
@@ -102,55 +115,60 @@ impl QuorumEngine {
     }
 
     pub(super) fn failed_nodes_written(&mut self, service: &mut Service, result: JobResult) {
-        if let Move::Recording(to, cause) = &self.moving {
-            // A store that cannot be written needs the move even more.
+        if let SwitchoverStage::RecordingFailedNode(to, cause) = &self.switchover {
+            // The move continues after an error, because a store that cannot be written needs the
+            // move even more.
             if let Err(failure) = result {
                 tracing::warn!(resource = %service.name, "cannot record this node as failed: {}", failure.why);
             }
-            self.moving = Move::Ready(to.clone(), cause.clone());
+            self.switchover = SwitchoverStage::Ready(to.clone(), cause.clone());
             service.schedule.wake();
         }
     }
 
     /// Switches over because the agent stops.
-    pub(super) fn hand_over(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+    pub(super) fn switch_over_before_exit(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         if service.status.served_by.as_deref() != Some(cx.me()) {
             return;
         }
         let cause = Cause::new(CauseKind::Requested, "failover-agent is stopping");
         let disarmed = service.status.disarmed.as_ref();
-        match disarmed.map_or_else(|| self.target(service, None, cause.kind), |d| Err(d.line())) {
+        match disarmed.map_or_else(
+            || self.choose_target(service, None, cause.kind),
+            |d| Err(d.line()),
+        ) {
             Ok(to) => self.begin_switch(service, cx, to, cause),
             Err(why) => service.switchover_failed(cause.kind, &why),
         }
     }
 
-    /// Leaves while connected, so that the peers keep their quorum without this node. Returns
-    /// whether the last step has begun.
+    /// Advances a system shutdown. The node leaves while it is connected, so that the peers keep
+    /// their quorum without it. Returns whether the last step has begun.
     pub(super) fn shut_down(&mut self, service: &mut Service, cx: &mut Context<'_>) -> bool {
         let until = match self.shutdown {
-            Shutdown::NotBegun => {
+            ShutdownStage::NotBegun => {
                 tracing::info!(resource = %service.name, "system shutdown: stopping cleanly");
-                self.vote.in_doubt_there().unwrap_or_default()
+                self.vote.peer_in_doubt_until().unwrap_or_default()
             }
-            Shutdown::Lingering(until) => until,
-            Shutdown::Stopping => {
+            ShutdownStage::Lingering(until) => until,
+            ShutdownStage::Stopping => {
                 if !service.primary {
-                    service.begin(cx, Operation::Down, None);
+                    service.begin_operation(cx, Operation::Down, None);
                 }
                 return true;
             }
         };
-        // Once this node is gone, the peer could never become sure.
+        // Stay active for now: once this node is gone, the peer can never become sure that its vote
+        // counts.
         if self.settled && self.peer_in_doubt && cx.now < until {
-            self.shutdown = Shutdown::Lingering(until);
+            self.shutdown = ShutdownStage::Lingering(until);
             service.status.set_state(
                 AgentState::Stopping,
                 "staying active until the peer's quorum vote is sure to count",
             );
         } else {
-            self.shutdown = Shutdown::Stopping;
-            service.begin(cx, Operation::Stop, None);
+            self.shutdown = ShutdownStage::Stopping;
+            service.begin_operation(cx, Operation::Stop, None);
         }
         false
     }

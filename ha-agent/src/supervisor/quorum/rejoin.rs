@@ -1,4 +1,8 @@
 //! Asks peers that reconnect whether the cluster was disarmed or armed in the meantime.
+//!
+//! A node that was away may have missed `failover disarm`, and would then take over against the
+//! operator's will. A promotion therefore waits for the answer of each newly connected peer, for at
+//! most [`FIRST_ANSWER_TIMEOUT`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,23 +13,28 @@ use crate::host::{JobResult, StoreJob};
 use crate::supervisor::node::Context;
 use crate::supervisor::service::Service;
 
-/// How long a failover waits for the first answer.
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a promotion waits for the first answer of a peer that has reconnected.
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The peer's sshd may start later than its DRBD.
-const RETRY: Duration = Duration::from_secs(30);
+/// The pause before a failed query is repeated. The peer's sshd may start later than its DRBD.
+const QUERY_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// The connected peers that can be asked.
+/// The query about the disarmed mode for each connected peer that has an ssh address.
 #[derive(Default)]
-pub(super) struct Rejoins(BTreeMap<String, Query>);
+pub(super) struct RejoinQueries(BTreeMap<String, ModeQuery>);
 
-struct Query {
+struct ModeQuery {
     awaited_until: Duration,
     ask_at: Duration,
 }
 
-impl Rejoins {
-    pub(super) fn follow(&mut self, service: &Service, cx: &mut Context<'_>, drbd: &Drbd) {
+impl RejoinQueries {
+    pub(super) fn query_connected_peers(
+        &mut self,
+        service: &Service,
+        cx: &mut Context<'_>,
+        drbd: &Drbd,
+    ) {
         self.0.retain(|peer, _| drbd.connected_to(peer));
         let has_ssh = |peer: &String| {
             service
@@ -39,8 +48,8 @@ impl Rejoins {
             .iter()
             .filter(|peer| drbd.connected_to(peer) && has_ssh(peer))
         {
-            let query = self.0.entry(peer.clone()).or_insert(Query {
-                awaited_until: cx.now + TIMEOUT,
+            let query = self.0.entry(peer.clone()).or_insert(ModeQuery {
+                awaited_until: cx.now + FIRST_ANSWER_TIMEOUT,
                 ask_at: cx.now,
             });
             if cx.now >= query.ask_at {
@@ -50,20 +59,20 @@ impl Rejoins {
         }
     }
 
-    pub(super) fn synced(
+    pub(super) fn query_ended(
         &mut self,
         service: &mut Service,
         now: Duration,
         peer: String,
         result: JobResult,
     ) {
-        service.schedule.invalidate();
+        service.schedule.invalidate_readings();
         let Some(query) = self.0.get_mut(&peer) else {
             return;
         };
         query.awaited_until = Duration::ZERO;
         if let Err(failure) = result {
-            query.ask_at = now + RETRY;
+            query.ask_at = now + QUERY_RETRY_DELAY;
             let why = failure.why;
             tracing::warn!(resource = %service.name, "{peer} did not report whether automatic failover is disarmed: {why}");
         }

@@ -19,14 +19,16 @@ const VOTE_PENDING: &str = "waiting until this node's quorum vote is sure to cou
 
 impl QuorumEngine {
     pub(super) fn report_roles(&mut self, service: &mut Service, cx: &Context<'_>, drbd: &Drbd) {
-        let here = self.seen.primary && self.seen.whole && !service.is_evicting();
-        if here {
-            // An operator may have started it.
-            service.flap_guard.serves();
+        let is_active_here =
+            self.observation.primary && self.observation.whole && !service.is_evicting();
+        if is_active_here {
+            // The service runs here, possibly started by an operator, so the flap guard's pause
+            // ends.
+            service.flap_guard.note_service_running();
         }
         service.set_active_node(
             cx.now,
-            if here {
+            if is_active_here {
                 Some(cx.me())
             } else {
                 drbd.primary_peer()
@@ -48,14 +50,16 @@ impl QuorumEngine {
             .collect();
         status.current.sort_unstable();
         status.unprotected = match &self.weak_quorum {
-            Some(problem) => Some(kernel::explain(
+            Some(problem) => Some(kernel::explain_problem(
                 name,
                 problem,
                 "this node does not run the service",
             )),
-            None => kernel::asynchronous(drbd)
+            None => kernel::protocol_problem(drbd)
                 .filter(|_| self.setup.synchronous)
-                .map(|problem| kernel::explain(name, &problem, "there is no automatic failover")),
+                .map(|problem| {
+                    kernel::explain_problem(name, &problem, "there is no automatic failover")
+                }),
         };
     }
 
@@ -68,7 +72,7 @@ impl QuorumEngine {
     ) {
         service.status.why = Some(why.as_str().to_owned());
         if !matches!(why, WaitReason::NoQuorum | WaitReason::Refused) {
-            self.refusal = None;
+            self.promotion_refusal = None;
         }
         match (why, drbd.primary_peer()) {
             _ if service.is_starting() => {}
@@ -78,21 +82,22 @@ impl QuorumEngine {
             }
             _ => service
                 .status
-                .set_state(AgentState::Waiting, self.explain(service, why, drbd)),
+                .set_state(AgentState::Waiting, self.describe_wait(service, why, drbd)),
         }
-        // With a weak quorum the trial promotion would succeed.
+        // A trial promotion makes DRBD explain why quorum is missing. It is skipped if only the
+        // `quorum` setting is too weak, because the promotion would then succeed.
         if why == WaitReason::NoQuorum
             && drbd.lacks_quorum()
             && service.may_start(cx.now)
-            && cx.now >= self.explain_at
+            && cx.now >= self.next_trial_promotion_at
         {
-            self.explain_at = cx.now + EXPLAIN_INTERVAL;
-            service.begin(cx, Operation::ExplainQuorum, None);
+            self.next_trial_promotion_at = cx.now + EXPLAIN_INTERVAL;
+            service.begin_operation(cx, Operation::ExplainQuorum, None);
         }
     }
 
     fn report_standby(&self, service: &mut Service, now: Duration, active: &str, drbd: &Drbd) {
-        let (state, why) = if let Some(blocked) = service.flap_guard.line(now) {
+        let (state, why) = if let Some(blocked) = service.flap_guard.pause_status_text(now) {
             (AgentState::Blocked, blocked)
         } else if !drbd.all_disks(Disk::UpToDate) {
             (AgentState::StandbyNotReady, WaitReason::NotFit.to_string())
@@ -106,9 +111,9 @@ impl QuorumEngine {
             .set_state(state, format!("active on {active}; {why}"));
     }
 
-    fn explain(&self, service: &Service, why: WaitReason, drbd: &Drbd) -> String {
+    fn describe_wait(&self, service: &Service, why: WaitReason, drbd: &Drbd) -> String {
         let name = &service.name;
-        match (why, &self.refusal) {
+        match (why, &self.promotion_refusal) {
             (WaitReason::NoQuorum, Some(refusal)) => format!(
                 "{why}: {refusal}. If the missing nodes are powered off, run `failover takeover \
                  {name}` to confirm fencing and start here"

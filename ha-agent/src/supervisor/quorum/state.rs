@@ -5,32 +5,36 @@ use std::time::Duration;
 use ha_arbiter::quorum::{Agent, Config, Observation};
 use ha_failover::facts::{Disk, Drbd, PeerFacts};
 
-use super::rejoin::Rejoins;
-use super::vote::Vote;
+use super::rejoin::RejoinQueries;
+use super::vote::VoteTracker;
 use crate::host::{FailedNodes, LocalState, QuorumSetup, StoreSetup};
 use crate::supervisor::kernel;
-use crate::supervisor::node::{Context, RETRY, TICK};
+use crate::supervisor::node::{Context, MAX_READING_INTERVAL, RETRY_DELAY};
 use crate::supervisor::service::{Cause, Service};
 
-/// How much longer a node waits for each preferred one that could take over as well.
-const TURN: Duration = Duration::from_secs(2);
+/// How much longer a node waits before a takeover for each more preferred node that could take over
+/// as well.
+const DELAY_PER_PREFERRED_NODE: Duration = Duration::from_secs(2);
 
-/// A switchover to the named node.
-pub(super) enum Move {
+/// The progress of a switchover. The `String` in a variant is the name of the target node.
+pub(super) enum SwitchoverStage {
     None,
     /// This node is being added to the store's failed nodes, so that the store does not return.
-    Recording(String, Cause),
+    RecordingFailedNode(String, Cause),
+    /// The failed nodes are written, and the switchover begins when the service is idle.
     Ready(String, Cause),
-    /// A restart has hung, so the store is evicted unless the target refuses it.
-    Checking(String, Cause),
+    /// The store cannot be stopped cleanly, so the target is asked whether it could take over. If
+    /// it can, the recovery ladder frees the store by force.
+    CheckingTarget(String, Cause),
     Running(Cause),
 }
 
 /// The steps of a system shutdown.
 #[derive(Clone, Copy)]
-pub(super) enum Shutdown {
+pub(super) enum ShutdownStage {
     NotBegun,
-    /// Stays active until then, for the peer to become sure of its vote.
+    /// This node stays active until this time at most, so that the peer can become sure that its
+    /// vote counts.
     Lingering(Duration),
     Stopping,
 }
@@ -38,30 +42,37 @@ pub(super) enum Shutdown {
 pub(crate) struct QuorumEngine {
     pub(super) setup: QuorumSetup,
     pub(super) has_data: bool,
-    pub(super) machine: Agent,
-    pub(super) seen: Observation,
+    pub(super) state_machine: Agent,
+    pub(super) observation: Observation,
     pub(super) local: LocalState,
-    pub(super) inspect_at: Duration,
-    pub(super) vote: Vote,
-    /// The peer would not take over if this node failed now.
+    pub(super) local_state_due_at: Duration,
+    pub(super) vote: VoteTracker,
+    /// The peer is not yet sure that its vote counts, so it would not take over if this node failed
+    /// now.
     pub(super) peer_in_doubt: bool,
+    /// Why the kernel's `quorum` setting is unsafe, if it is.
     pub(super) weak_quorum: Option<String>,
-    pub(super) rejoins: Rejoins,
+    pub(super) rejoin_queries: RejoinQueries,
+    /// The service is fully started on this node, which has quorum.
     pub(super) settled: bool,
     /// The last start has not completed, or containers were stopped since.
-    pub(super) incomplete: bool,
-    /// Something else has worked on the store, and may have been interrupted.
-    pub(super) unexamined: bool,
-    /// The service was stopped, although a ledger that cannot be written may still claim it.
-    pub(super) released: bool,
+    pub(super) service_incomplete: bool,
+    /// A command or a failed switchover has worked on the store. The operation journal must be read
+    /// to learn whether that work was interrupted.
+    pub(super) needs_journal_check: bool,
+    /// The service was stopped, although the ledger may still record this node as active if it
+    /// could not be written.
+    pub(super) stopped_by_agent: bool,
     /// Why DRBD refused the last promotion.
-    pub(super) refusal: Option<String>,
-    pub(super) explain_at: Duration,
-    /// `None` unless the store is active here.
+    pub(super) promotion_refusal: Option<String>,
+    pub(super) next_trial_promotion_at: Duration,
+    /// The nodes on which a container has exhausted its restarts. The list is kept in the store, so
+    /// it is `None` unless the store is active here.
     pub(super) failed_nodes: Option<FailedNodes>,
-    pub(super) moving: Move,
+    pub(super) switchover: SwitchoverStage,
+    /// Until when this node leaves the store to a peer after a forced stop.
     pub(super) yield_until: Duration,
-    pub(super) shutdown: Shutdown,
+    pub(super) shutdown: ShutdownStage,
 }
 
 impl QuorumEngine {
@@ -71,7 +82,7 @@ impl QuorumEngine {
         store: &StoreSetup,
         setup: &QuorumSetup,
     ) -> Self {
-        let config = config(service);
+        let config = state_machine_config(service);
         tracing::info!(
             resource = %service.name,
             "failover begins within {:.1} s of a node failure; a node steps down within {} s of \
@@ -81,55 +92,56 @@ impl QuorumEngine {
         );
         service.status.decides = true;
         if store.claimed {
-            set_reset(service, Some(cx.now + config.stop));
+            set_silence_and_reset(service, Some(cx.now + config.stop));
         }
         QuorumEngine {
             setup: setup.clone(),
             has_data: service.resource.has_data(cx.me()),
-            machine: Agent::new(cx.now),
-            seen: Observation::default(),
+            state_machine: Agent::new(cx.now),
+            observation: Observation::default(),
             local: LocalState {
                 claimed: store.claimed,
                 mounted: store.claimed,
                 ..LocalState::default()
             },
-            inspect_at: Duration::ZERO,
-            vote: Vote::new(setup.counted, setup.detection),
+            local_state_due_at: Duration::ZERO,
+            vote: VoteTracker::new(setup.counted, setup.detection),
             peer_in_doubt: false,
             weak_quorum: None,
-            rejoins: Rejoins::default(),
+            rejoin_queries: RejoinQueries::default(),
             settled: false,
-            incomplete: store.interrupted,
-            unexamined: false,
-            released: false,
-            refusal: None,
-            explain_at: Duration::ZERO,
+            service_incomplete: store.interrupted,
+            needs_journal_check: false,
+            stopped_by_agent: false,
+            promotion_refusal: None,
+            next_trial_promotion_at: Duration::ZERO,
             failed_nodes: None,
-            moving: Move::None,
+            switchover: SwitchoverStage::None,
             yield_until: Duration::ZERO,
-            shutdown: Shutdown::NotBegun,
+            shutdown: ShutdownStage::NotBegun,
         }
     }
 
-    /// The input of the state machine.
-    pub(super) fn observation(
+    /// Builds the input of the state machine from a reading that began `reading_age` ago.
+    pub(super) fn build_observation(
         &mut self,
         service: &Service,
         cx: &Context<'_>,
         drbd: &Drbd,
-        age: Duration,
+        reading_age: Duration,
     ) -> Observation {
         let nodes = service.resource.data_nodes();
-        self.weak_quorum = kernel::weak_quorum(drbd, nodes.len());
+        self.weak_quorum = kernel::quorum_setting_problem(drbd, nodes.len());
         self.peer_in_doubt = self
             .vote
-            .in_doubt_there()
+            .peer_in_doubt_until()
             .is_some_and(|until| cx.now < until);
         let preferred = nodes.iter().take_while(|node| **node != cx.me());
         let preferred =
             preferred.filter(|node| drbd.peers.get(**node).is_some_and(PeerFacts::is_up_to_date));
-        let lost_since = age > TICK && cx.host.announced(&service.name).is_some_and(|a| !a.quorum);
-        let quorate = !drbd.lacks_quorum() && !lost_since;
+        let quorum_lost_since_reading = reading_age > MAX_READING_INTERVAL
+            && cx.host.announced(&service.name).is_some_and(|a| !a.quorum);
+        let quorate = !drbd.lacks_quorum() && !quorum_lost_since_reading;
         let local = &self.local;
         Observation {
             primary: service.primary,
@@ -140,26 +152,27 @@ impl QuorumEngine {
                 .all(|v| matches!(v.disk, Disk::UpToDate | Disk::Consistent)),
             uncounted: self.vote.in_doubt(),
             waits: !quorate && drbd.quorum.as_ref().is_some_and(|quorum| quorum.suspends),
-            left: (local.claimed && !self.released) || local.mounted,
-            whole: local.claimed && local.mounted && !self.incomplete,
+            left: (local.claimed && !self.stopped_by_agent) || local.mounted,
+            whole: local.claimed && local.mounted && !self.service_incomplete,
             served: drbd.primary_peer().is_some(),
             preferred: u32::try_from(preferred.count()).unwrap_or(u32::MAX),
         }
     }
 }
 
-pub(super) fn config(service: &Service) -> Config {
+pub(super) fn state_machine_config(service: &Service) -> Config {
     let automatic = service.automatic();
     Config {
         grace: automatic.grace,
-        turn: TURN,
-        pause: RETRY,
+        turn: DELAY_PER_PREFERRED_NODE,
+        pause: RETRY_DELAY,
         stop: automatic.lease,
     }
 }
 
-/// Has the containers silenced, and the node reset, at that time.
-pub(super) fn set_reset(service: &mut Service, at: Option<Duration>) {
+/// Sets the time at which the host kills the containers and the watchdog resets the node. `None`
+/// lifts both deadlines.
+pub(super) fn set_silence_and_reset(service: &mut Service, at: Option<Duration>) {
     service.use_watchdog(
         Duration::from_secs(service.automatic().lease.as_secs() / 2),
         at,
@@ -169,6 +182,6 @@ pub(super) fn set_reset(service: &mut Service, at: Option<Duration>) {
 
 /// Whether DRBD has stopped connecting to a peer or the tiebreaker. It does so on both ends when an
 /// old Primary returns before it has stepped down.
-pub(super) fn given_up(drbd: &Drbd) -> bool {
+pub(super) fn has_given_up_connecting(drbd: &Drbd) -> bool {
     drbd.given_up() || drbd.peers.values().any(PeerFacts::given_up)
 }

@@ -1,6 +1,11 @@
-//! Whether the other of two copies counts this node's vote ([`Counted`]), by what DRBD shows.
+//! Tracks whether the peer of a two-replica resource counts this node's vote ([`Counted`]).
 //!
-//! A file of the node has it for the next agent, which may only start when the other copy is lost.
+//! DRBD gives no vote to a disconnected node that it last saw Inconsistent or Outdated, so the peer
+//! can keep quorum alone while this node has quorum with the tiebreaker. This node must not be
+//! promoted while its vote is in doubt, or both nodes could write.
+//!
+//! The result is saved in the state directory, because the next agent may start only after the peer
+//! is lost, and could then not find out.
 
 use std::time::Duration;
 
@@ -9,61 +14,71 @@ use ha_failover::facts::{Disk, Drbd, Role};
 
 use crate::host::{EventCounts, StateFile};
 
-pub(super) struct Vote {
-    notices: Duration,
+pub(super) struct VoteTracker {
+    detection_time: Duration,
     counted: Counted,
-    /// What the file says of this boot; `None` until it was written.
-    saved: Option<Option<u64>>,
-    /// There are two copies. With more, a number as `quorum` keeps DRBD from going on alone.
-    pair: bool,
+    /// The value of [`Counted::sure_of`] that was last passed on to be saved, or `None` before the
+    /// first save by this process.
+    saved_generation: Option<Option<u64>>,
+    /// The resource has exactly two replicas. With more, a numeric `quorum` setting keeps DRBD from
+    /// continuing alone, so no vote is in doubt.
+    has_two_replicas: bool,
 }
 
-impl Vote {
-    pub(super) fn new(counted: Counted, notices: Duration) -> Self {
-        Vote {
-            notices,
+impl VoteTracker {
+    pub(super) fn new(counted: Counted, detection_time: Duration) -> Self {
+        VoteTracker {
+            detection_time,
             counted,
-            saved: None,
-            pair: true,
+            saved_generation: None,
+            has_two_replicas: true,
         }
     }
 
-    /// Returns what must be saved for the next agent.
+    /// Updates the vote from a reading of DRBD. Returns the state file to save for the next agent,
+    /// if the result has changed.
     pub(super) fn poll(
         &mut self,
         now: Duration,
         drbd: &Drbd,
         counts: EventCounts,
     ) -> Option<StateFile> {
-        self.notices = self.notices.max(drbd.notices_within.unwrap_or_default());
-        self.pair = drbd.copies().count() == 1;
-        let (_, other) = drbd.copies().next().filter(|_| self.pair)?;
+        self.detection_time = self
+            .detection_time
+            .max(drbd.notices_within.unwrap_or_default());
+        self.has_two_replicas = drbd.copies().count() == 1;
+        let (_, peer) = drbd.copies().next().filter(|_| self.has_two_replicas)?;
         let good = |disk| matches!(disk, Disk::UpToDate | Disk::Consistent);
-        // One that was Inconsistent when it was lost may have been a Primary that has caught up.
-        let outdated = other.volumes.values().any(|v| v.disk == Disk::Outdated);
-        // The lowest bit only says whether a Primary has made it.
+        // A peer that was Inconsistent at the disconnect may have been a Primary that has since
+        // caught up, so only Outdated proves that a disconnected peer is behind.
+        let outdated = peer.volumes.values().any(|v| v.disk == Disk::Outdated);
+        // The lowest bit of a current UUID only says whether a Primary created it, so that bit is
+        // shifted out below.
         let generations = drbd.volumes.values().filter_map(|v| v.current_uuid);
         let seen = Pair {
             serves: drbd.primary_with_quorum(),
             good: !counts.held_back && drbd.volumes.values().all(|v| good(v.disk)),
-            connected: other.connected(),
+            connected: peer.connected(),
             meetings: counts.meetings,
-            behind: outdated || (other.connected() && other.counted_out()),
-            served: other.role == Role::Primary,
+            behind: outdated || (peer.connected() && peer.counted_out()),
+            served: peer.role == Role::Primary,
             generation: generations.fold(0, |all, uuid| all.rotate_left(1) ^ (uuid >> 1)),
         };
-        self.counted.poll(now, self.notices, &seen);
+        self.counted.poll(now, self.detection_time, &seen);
         let sure = self.counted.sure_of();
-        (self.saved.replace(sure) != Some(sure)).then_some(StateFile::Vote(sure))
+        (self.saved_generation.replace(sure) != Some(sure)).then_some(StateFile::Vote(sure))
     }
 
-    /// Whether the other copy may keep a quorum without this node.
+    /// Whether the peer may keep quorum without this node.
     pub(super) fn in_doubt(&self) -> bool {
-        self.pair && self.counted.sure_of().is_none()
+        self.has_two_replicas && self.counted.sure_of().is_none()
     }
 
-    /// Until when the other copy's agent may be in doubt, although that copy has all data.
-    pub(super) fn in_doubt_there(&self) -> Option<Duration> {
-        self.counted.sure_there(self.notices).filter(|_| self.pair)
+    /// Until when the peer's agent may doubt that its own vote counts, although its replica has all
+    /// data.
+    pub(super) fn peer_in_doubt_until(&self) -> Option<Duration> {
+        self.counted
+            .sure_there(self.detection_time)
+            .filter(|_| self.has_two_replicas)
     }
 }

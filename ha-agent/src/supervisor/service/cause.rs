@@ -8,12 +8,12 @@ pub(crate) struct Cause {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CauseKind {
-    /// By an operator, or because the agent stops.
+    /// An operator has asked for the move, or the agent is stopping.
     Requested,
     Failback,
     /// A container has exhausted its restarts.
     Container,
-    /// The store runs on a peer's disk.
+    /// The local disk has failed or is detached, so the store runs on a peer's disk.
     Disk,
     Network,
     ReadOnly,
@@ -29,7 +29,8 @@ impl Cause {
         }
     }
 
-    /// The reason for the operation journal and for notifications. `node` is the source.
+    /// The reason for the operation journal and for notifications. `node` is the node that the
+    /// store leaves.
     pub(crate) fn reason(&self, node: &str) -> String {
         format!("{node}: {}", self.text)
     }
@@ -40,12 +41,12 @@ impl CauseKind {
         !matches!(self, Self::Requested | Self::Failback)
     }
 
-    /// Clients already have no service, so a stop by force does no further harm.
+    /// Whether clients already have no service, so that a forced stop does no further harm.
     pub(crate) fn is_outage(self) -> bool {
         matches!(self, Self::Network | Self::ReadOnly | Self::Stuck)
     }
 
-    /// The move must avoid nodes on which a container has exhausted its restarts.
+    /// Whether the move must avoid nodes on which a container has exhausted its restarts.
     pub(crate) fn avoids_failed_nodes(self) -> bool {
         matches!(self, Self::Container | Self::Failback)
     }

@@ -1,23 +1,32 @@
 //! Remembers that the local disk has missed writes.
 //!
-//! DRBD continues without a failed disk, whose metadata still says UpToDate, and the record lists it until the owner
-//! reaches etcd. The marker keeps that disk from becoming active before a resync.
+//! DRBD continues without a failed disk, whose metadata still says UpToDate, and the record in etcd
+//! lists this node as current until the owner removes it. In that window neither DRBD nor the
+//! record would keep the disk from becoming active, which would lose acknowledged writes. The
+//! marker must therefore stay set until the disk has all writes again.
+//!
+//! The marker is saved in the state directory, so that it outlasts a reboot. A failed save is
+//! retried. A detach waits for the save for at most [`SAVE_TIMEOUT`], because the state directory
+//! may be on the disk that hangs.
 
 use std::time::Duration;
 
 use super::Service;
 use crate::host::{JobResult, StateFile, StoreJob};
-use crate::supervisor::node::{Context, RETRY};
+use crate::supervisor::node::{Context, RETRY_DELAY};
 
-/// How long a detach waits for a hung state directory.
+/// How long a detach waits for the marker to be saved, in case the state directory hangs.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct DiskMarker {
     pub(crate) is_set: bool,
-    saved: bool,
-    save_at: Duration,
+    /// The value of `is_set` that the state directory has.
+    saved_value: bool,
+    /// When the next save may begin, or `Duration::MAX` while a save is running.
+    next_save_at: Duration,
     changed_at: Duration,
-    /// The agent is about to detach the disk, which still looks good.
+    /// The agent is about to detach the disk. DRBD still shows the disk as good, which must not
+    /// clear the marker.
     pub(crate) detaching: bool,
 }
 
@@ -25,34 +34,35 @@ impl DiskMarker {
     pub(super) fn new(is_set: bool) -> Self {
         DiskMarker {
             is_set,
-            saved: is_set,
-            save_at: Duration::ZERO,
+            saved_value: is_set,
+            next_save_at: Duration::ZERO,
             changed_at: Duration::ZERO,
             detaching: false,
         }
     }
 
-    pub(crate) fn saved(&mut self, now: Duration, is_set: bool, result: &JobResult) {
-        self.save_at = now + RETRY;
+    pub(crate) fn save_ended(&mut self, now: Duration, is_set: bool, result: &JobResult) {
+        self.next_save_at = now + RETRY_DELAY;
         if result.is_ok() {
-            (self.saved, self.save_at) = (is_set, now);
+            (self.saved_value, self.next_save_at) = (is_set, now);
         }
     }
 }
 
 impl Service {
-    /// Returns whether the change is saved, or no longer worth waiting for.
-    pub(crate) fn mark_disk(&mut self, cx: &mut Context<'_>, is_set: bool) -> bool {
+    /// Sets or clears the disk marker, and saves it. Returns whether the marker is saved, or
+    /// [`SAVE_TIMEOUT`] has passed since it changed.
+    pub(crate) fn set_disk_marker(&mut self, cx: &mut Context<'_>, is_set: bool) -> bool {
         let marker = &mut self.disk_marker;
         if std::mem::replace(&mut marker.is_set, is_set) != is_set {
             marker.changed_at = cx.now;
         }
-        if marker.saved == is_set && marker.save_at != Duration::MAX {
+        if marker.saved_value == is_set && marker.next_save_at != Duration::MAX {
             return true;
         }
         let is_overdue = cx.now >= marker.changed_at + SAVE_TIMEOUT;
-        if cx.now >= marker.save_at {
-            marker.save_at = Duration::MAX;
+        if cx.now >= marker.next_save_at {
+            marker.next_save_at = Duration::MAX;
             self.submit(cx, StoreJob::Save(StateFile::DiskFailed(is_set)));
         }
         is_overdue

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use ha_failover::agent::{FailoverTimes, ResourceStatus};
 
-/// DRBD notices a failure within this time after the heartbeats have ended. A later one is another failure.
-const ALARM_COUNTS: Duration = Duration::from_secs(8);
+/// DRBD notices a node's failure within this time after its heartbeats have stopped. A later loss
+/// of the active node is a separate failure, whose downtime does not begin at that alarm.
+const HEARTBEAT_ALARM_VALIDITY: Duration = Duration::from_secs(8);
 
 #[derive(Default)]
 pub(crate) struct DowntimeTimer {
@@ -17,12 +18,15 @@ pub(crate) struct DowntimeTimer {
 
 impl DowntimeTimer {
     pub(crate) fn observe(&mut self, now: Duration, any_active: bool) {
-        let silent_since = self.silent_since.filter(|at| now < *at + ALARM_COUNTS);
+        let silent_since = self
+            .silent_since
+            .filter(|at| now < *at + HEARTBEAT_ALARM_VALIDITY);
         self.since = (!any_active).then(|| self.since.or(silent_since).unwrap_or(now));
     }
 
-    /// The active node has sent no heartbeat since `at`. If it has failed, the downtime began then.
-    pub(crate) fn suspect(&mut self, at: Duration) {
+    /// Notes that the active node has sent no heartbeat since `at`. If that node has failed, the
+    /// downtime began at `at`.
+    pub(crate) fn note_missed_heartbeat(&mut self, at: Duration) {
         self.silent_since = Some(at);
     }
 

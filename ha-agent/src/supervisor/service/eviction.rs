@@ -1,4 +1,12 @@
 //! Gives a store up without stopping it: the containers are silenced, and its I/O fails.
+//!
+//! An eviction counts as done only when its job has succeeded, and a failed job is retried. Only
+//! then is the watchdog's deadline lifted, because until then the containers may still answer
+//! clients.
+//!
+//! From the beginning of an eviction until the store is stopped, [`Service::may_start`] is false
+//! and [`Service::step_down`] forces its stop. A start would run on a file system whose writes have
+//! failed.
 
 use std::time::Duration;
 
@@ -6,20 +14,21 @@ use tracing::warn;
 
 use super::Service;
 use crate::host::{JobResult, StoreJob};
-use crate::supervisor::node::{Context, RETRY};
+use crate::supervisor::node::{Context, RETRY_DELAY};
 
-/// How long a stop has to get to the `deactivate` hook by itself.
-const HOOK_DELAY: Duration = Duration::from_secs(5);
+/// How long after an eviction a stop gets to run the `deactivate` hook, before the agent runs the
+/// hook separately.
+const DEACTIVATE_HOOK_DELAY: Duration = Duration::from_secs(5);
 
-/// Lasts until the store is unmounted and Secondary.
+/// The progress of an eviction, which lasts until the store is unmounted and Secondary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Eviction {
     #[default]
     None,
-    /// The last attempt has failed, and the next is due then.
+    /// The next attempt to evict the store is due at this time.
     Due(Duration),
     Running,
-    /// Nothing answers or writes here any more, so the node needs no reset.
+    /// The store no longer answers clients or writes on this node, so the node needs no reset.
     Done {
         deactivate_at: Duration,
     },
@@ -30,7 +39,7 @@ impl Service {
         if self.eviction == Eviction::None {
             warn!(resource = %self.name, "evicting the store: {why}");
             self.eviction = Eviction::Due(cx.now);
-            self.interrupt(cx);
+            self.interrupt_operation(cx);
             self.continue_eviction(cx);
         }
     }
@@ -50,15 +59,15 @@ impl Service {
     }
 
     pub(crate) fn eviction_ended(&mut self, now: Duration, result: JobResult) {
-        self.schedule.invalidate();
+        self.schedule.invalidate_readings();
         self.retry_at = Duration::ZERO;
         self.eviction = match result {
             Ok(_) => Eviction::Done {
-                deactivate_at: now + HOOK_DELAY,
+                deactivate_at: now + DEACTIVATE_HOOK_DELAY,
             },
             Err(failure) => {
                 warn!(resource = %self.name, "cannot evict the store: {}", failure.why);
-                Eviction::Due(now + RETRY)
+                Eviction::Due(now + RETRY_DELAY)
             }
         };
     }
@@ -71,7 +80,8 @@ impl Service {
         matches!(self.eviction, Eviction::Done { .. })
     }
 
-    /// Nothing of the store is left on this node.
+    /// Ends an eviction because nothing of the store is left on this node. An eviction whose job is
+    /// still running continues.
     pub(crate) fn end_eviction(&mut self) {
         if self.eviction != Eviction::Running {
             self.eviction = Eviction::None;

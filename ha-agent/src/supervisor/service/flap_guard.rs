@@ -1,7 +1,8 @@
-//! The flap guard: pauses after a failed start, and limits the failovers to this node and the power-ons of its peers.
+//! The flap guard: pauses after a failed start, and limits the failovers to this node and the
+//! power-ons of its peers.
 //!
-//! What it counts is in a file of the node, because the trouble that it counts may end the agent,
-//! or the node.
+//! The counts are saved in the state directory, because the faults that they count may crash the
+//! agent or the node.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -10,66 +11,70 @@ use ha_failover::recovery::Policy;
 
 use crate::host::FlapCounts;
 
-/// How long a takeover counts.
+/// How long a failover or a power-on counts towards its limit.
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// How often in that time fenced nodes are switched on. A node that keeps failing stays off.
+/// How often fenced nodes are switched on within an hour. A node that keeps failing stays off.
 const MAX_POWER_ONS: usize = 3;
 
 #[derive(Debug)]
 pub(crate) struct FlapGuard {
     resource: String,
-    counted: FlapCounts,
-    saved: FlapCounts,
-    /// Until when nothing is tried, and why.
+    counts: FlapCounts,
+    saved_counts: FlapCounts,
+    /// Until when automatic starts are paused, and why.
     pause: Option<(Duration, String)>,
 }
 
 impl FlapGuard {
-    /// Continues with the counts of the previous agent.
-    pub(crate) fn new(resource: &str, saved: FlapCounts) -> Self {
+    /// Creates a flap guard with the counts that the previous agent process has saved.
+    pub(crate) fn new(resource: &str, saved_counts: FlapCounts) -> Self {
         FlapGuard {
             resource: resource.to_owned(),
-            counted: FlapCounts {
+            counts: FlapCounts {
                 given_up: None,
-                ..saved.clone()
+                ..saved_counts.clone()
             },
-            saved,
+            saved_counts,
             pause: None,
         }
     }
 
-    /// Why nothing is tried at `now`.
-    pub(crate) fn why(&self, now: Duration) -> Option<&str> {
+    /// Why automatic starts are paused at `now`, or `None` if they are not.
+    pub(crate) fn pause_reason(&self, now: Duration) -> Option<&str> {
         let pause = self.pause.as_ref().filter(|(until, _)| now < *until);
         pause.map(|(_, why)| why.as_str())
     }
 
-    /// The reason with its remedy.
-    pub(crate) fn line(&self, now: Duration) -> Option<String> {
-        let (why, name) = (self.why(now)?, &self.resource);
+    /// The status text for a pause: its reason and the remedy.
+    pub(crate) fn pause_status_text(&self, now: Duration) -> Option<String> {
+        let (why, name) = (self.pause_reason(now)?, &self.resource);
         Some(format!(
             "automatic recovery is delayed: {why}; run `failover resume {name}` to retry now"
         ))
     }
 
     pub(crate) fn start_failed(&mut self, policy: &Policy, now: Duration, why: String) {
-        self.counted.failures = self.counted.failures.saturating_add(1);
-        // Twice the pause of a restart at first, so that the stop and a peer's turn fit into it.
+        self.counts.failures = self.counts.failures.saturating_add(1);
+        // The first pause is twice that of a container restart, so that there is time to stop the
+        // store and for a peer to try.
         self.pause = Some((
-            now + policy.pause(self.counted.failures.saturating_add(1)),
+            now + policy.pause(self.counts.failures.saturating_add(1)),
             why,
         ));
     }
 
-    /// The service runs here, whoever has started it. Its takeovers still count.
-    pub(crate) fn serves(&mut self) {
-        (self.pause, self.counted.failures) = (None, 0);
+    /// Ends the pause and resets the count of failed starts, because the service runs on this node,
+    /// whoever has started it. Earlier failovers still count towards their limit.
+    pub(crate) fn note_service_running(&mut self) {
+        (self.pause, self.counts.failures) = (None, 0);
     }
 
-    /// Counts a takeover, once for each `name`. If it is one too many, pauses until the oldest has expired.
+    /// Counts a failover, once for each `name`. If it would exceed `limit`, returns `false` and
+    /// pauses until the oldest counted failover has expired.
     ///
-    /// Only the time of day lasts over a reboot. If that jumps, takeovers are forgotten too early.
+    /// `at` is the time of day, because no other clock lasts over a reboot. If that clock jumps,
+    /// failovers are forgotten too early.
     pub(crate) fn may_take_over(
         &mut self,
         name: &str,
@@ -78,7 +83,7 @@ impl FlapGuard {
         limit: u32,
     ) -> bool {
         let age = |then: &SystemTime| at.duration_since(*then).unwrap_or(HOUR);
-        let all = &mut self.counted.takeovers;
+        let all = &mut self.counts.takeovers;
         all.retain(|(_, then)| age(then) < HOUR);
         if limit == 0 || all.iter().any(|(known, _)| known == name) {
             return true;
@@ -100,34 +105,34 @@ impl FlapGuard {
     /// Resets all counts, on an operator's request.
     pub(crate) fn resume(&mut self) {
         self.pause = None;
-        self.counted = FlapCounts {
-            fenced: std::mem::take(&mut self.counted.fenced),
+        self.counts = FlapCounts {
+            fenced: std::mem::take(&mut self.counts.fenced),
             ..FlapCounts::default()
         };
     }
 
     /// The fenced nodes that are to be switched on.
-    pub(crate) fn fenced(&mut self) -> &mut BTreeSet<String> {
-        &mut self.counted.fenced
+    pub(crate) fn nodes_to_switch_on(&mut self) -> &mut BTreeSet<String> {
+        &mut self.counts.fenced
     }
 
     pub(crate) fn may_switch_on(&mut self, at: SystemTime) -> bool {
-        let all = &mut self.counted.power_ons;
+        let all = &mut self.counts.power_ons;
         all.retain(|then| at.duration_since(*then).is_ok_and(|age| age < HOUR));
         all.len() < MAX_POWER_ONS
     }
 
     pub(crate) fn switched_on(&mut self, node: &str, at: SystemTime) {
-        if self.counted.fenced.remove(node) {
-            self.counted.power_ons.push(at);
+        if self.counts.fenced.remove(node) {
+            self.counts.power_ons.push(at);
         }
     }
 
-    /// The counts, if they have changed since the last call.
+    /// Returns the counts for saving, if they have changed since the last call.
     pub(crate) fn take_unsaved(&mut self) -> Option<FlapCounts> {
-        (self.counted != self.saved).then(|| {
-            self.saved.clone_from(&self.counted);
-            self.saved.clone()
+        (self.counts != self.saved_counts).then(|| {
+            self.saved_counts.clone_from(&self.counts);
+            self.saved_counts.clone()
         })
     }
 }
@@ -140,7 +145,10 @@ mod tests {
     const NOW: Duration = Duration::from_secs(100);
 
     fn restart(guard: &mut FlapGuard) {
-        *guard = FlapGuard::new("r0", guard.take_unsaved().unwrap_or(guard.saved.clone()));
+        *guard = FlapGuard::new(
+            "r0",
+            guard.take_unsaved().unwrap_or(guard.saved_counts.clone()),
+        );
     }
 
     #[test]
@@ -150,12 +158,15 @@ mod tests {
             ..FlapCounts::default()
         };
         let mut guard = FlapGuard::new("r0", given_up);
-        assert_eq!(guard.why(NOW), None);
+        assert_eq!(guard.pause_reason(NOW), None);
         for seconds in [20, 40, 80, 160, 300, 300, 300, 300, 300] {
             guard.start_failed(&Policy::default(), NOW, "no mount".into());
             let until = NOW + Duration::from_secs(seconds);
-            assert_eq!(guard.why(until - Duration::from_secs(1)), Some("no mount"));
-            assert_eq!(guard.why(until), None);
+            assert_eq!(
+                guard.pause_reason(until - Duration::from_secs(1)),
+                Some("no mount")
+            );
+            assert_eq!(guard.pause_reason(until), None);
             restart(&mut guard);
         }
         guard.resume();
@@ -171,13 +182,19 @@ mod tests {
             let now = minutes(minute);
             guard.may_take_over(&epoch.to_string(), now, SystemTime::UNIX_EPOCH + now, 2)
         };
-        // A second attempt does not count, and the first failover has expired by the last.
+        // The second attempt at epoch 3 does not count, and the failover at minute 0 has expired by
+        // minute 60.
         assert!(
             takes(guard, 1, 0) && takes(guard, 3, 10) && takes(guard, 3, 11) && takes(guard, 5, 60)
         );
         assert!(!takes(guard, 7, 65));
-        assert!(guard.why(minutes(69)).unwrap().contains("2 in an hour"));
-        assert_eq!(guard.why(minutes(70)), None);
+        assert!(
+            guard
+                .pause_reason(minutes(69))
+                .unwrap()
+                .contains("2 in an hour")
+        );
+        assert_eq!(guard.pause_reason(minutes(70)), None);
         assert!(takes(guard, 7, 70) && !takes(guard, 9, 71));
         guard.resume();
         assert!(takes(guard, 9, 71) && takes(guard, 11, 72));

@@ -1,4 +1,5 @@
-//! A necessary stop that finds the store locked: it waits, then asks the command to end, and then gives up.
+//! The wait of a necessary stop for the store's lock. The stop first waits, then asks the command
+//! that holds the lock to end, and finally gives up.
 
 use std::time::Duration;
 
@@ -6,28 +7,31 @@ use super::Service;
 use crate::host::StoreJob;
 use crate::supervisor::node::Context;
 
-/// The least wait, and the time that an interrupted command has to roll back.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The minimum wait for the lock, and also the time that an interrupted command gets to roll back.
+const MIN_LOCK_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy)]
 pub(crate) enum LockWait {
+    /// The stop has been waiting for the lock since this time.
     Since(Duration),
+    /// The command that holds the lock was asked to end at this time.
     Interrupted(Duration),
 }
 
 impl Service {
-    /// Call it after each attempt. Returns `false` when only force can help.
+    /// Call this after each stop that found the store locked. Returns `true` if the stop should be
+    /// retried, and `false` when only force can free the store.
     pub(crate) fn waits_for_lock(&mut self, cx: &mut Context<'_>) -> bool {
         let stop_deadlines = self.resource.containers.iter().map(|c| c.stop_deadline);
-        let patience = stop_deadlines.fold(PATIENCE, Duration::max);
+        let max_wait = stop_deadlines.fold(MIN_LOCK_WAIT, Duration::max);
         match *self.lock_wait.get_or_insert(LockWait::Since(cx.now)) {
-            LockWait::Since(at) if cx.now.saturating_sub(at) < patience => true,
+            LockWait::Since(at) if cx.now.saturating_sub(at) < max_wait => true,
             LockWait::Since(_) => {
                 self.submit(cx, StoreJob::InterruptCommand { only_hung: false });
                 self.lock_wait = Some(LockWait::Interrupted(cx.now));
                 true
             }
-            LockWait::Interrupted(at) => cx.now < at + PATIENCE,
+            LockWait::Interrupted(at) => cx.now < at + MIN_LOCK_WAIT,
         }
     }
 }

@@ -1,32 +1,43 @@
 //! When a store needs its next step, and which reading of DRBD it may use.
+//!
+//! After [`Schedule::invalidate_readings`], a store accepts only a reading that began later. Rule 4
+//! of `ha-arbiter` depends on this order: the owner reads the record, then sees the peer UpToDate,
+//! and then records the peer as current. An older reading could show a peer as UpToDate that has
+//! missed writes since, and a failover to that peer would lose them.
 
 use std::time::Duration;
 
-/// How long a store waits for a reading before it renews its lease without one.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// How long a store waits for a reading of DRBD before it takes a step, and renews its lease,
+/// without a reading.
+const MAX_READING_WAIT: Duration = Duration::from_millis(500);
 
-/// How the readings relate to the last event that made earlier ones unusable.
+/// Whether a reading of DRBD has begun, or arrived, since the last invalidation.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Freshness {
+enum ReadingFreshness {
     #[default]
+    /// No reading has begun since the invalidation.
     Stale,
+    /// A reading has begun since the invalidation, and has not arrived yet.
     Requested,
+    /// The last reading began after the invalidation.
     Fresh,
 }
 
 #[derive(Default)]
 pub(crate) struct Schedule {
-    freshness: Freshness,
-    /// Something has changed since the last reading began.
-    changed: bool,
-    /// A reading that covers such a change is under way.
-    rereading: bool,
+    freshness: ReadingFreshness,
+    /// The store needs a new reading, because its state may have changed since the last one began.
+    needs_new_reading: bool,
+    /// A reading that was started because of `needs_new_reading` is under way.
+    new_reading_under_way: bool,
     due_at: Duration,
-    /// Since when a reading is awaited, and the time of the next step without it.
-    waiting: Option<(Duration, Duration)>,
-    inspecting: bool,
-    /// The local state was requested with the last reading.
-    pub(crate) inspected: bool,
+    /// Since when the store has waited for a reading of DRBD, and the time of its next step without
+    /// a reading.
+    reading_wait: Option<(Duration, Duration)>,
+    /// The reading that is under way includes the store's local state.
+    reading_local_state: bool,
+    /// The store's local state (ledger, mount and lock) was requested with the last reading.
+    pub(crate) has_local_state: bool,
 }
 
 impl Schedule {
@@ -40,63 +51,68 @@ impl Schedule {
         }
     }
 
-    /// Asks for a new reading. One that is under way can still be used.
-    pub(crate) fn reread(&mut self) {
-        self.changed = true;
+    /// Asks for a new reading of DRBD. A reading that is already under way can still be used.
+    pub(crate) fn request_reading(&mut self) {
+        self.needs_new_reading = true;
     }
 
-    /// Rules out every reading that has already begun. Rule 4 depends on this.
-    pub(crate) fn invalidate(&mut self) {
-        (self.freshness, self.changed) = (Freshness::Stale, true);
+    /// Rules out every reading of DRBD that has already begun, and asks for a new reading. Rule 4
+    /// of `ha-arbiter` depends on this: see the module's documentation.
+    pub(crate) fn invalidate_readings(&mut self) {
+        (self.freshness, self.needs_new_reading) = (ReadingFreshness::Stale, true);
     }
 
-    pub(crate) fn has_changed(&self) -> bool {
-        self.changed || self.rereading
+    pub(crate) fn awaits_new_reading(&self) -> bool {
+        self.needs_new_reading || self.new_reading_under_way
     }
 
-    pub(crate) fn reading_began(&mut self, inspecting: bool) {
-        self.rereading |= std::mem::take(&mut self.changed);
-        self.inspecting = inspecting;
-        if self.freshness == Freshness::Stale {
-            self.freshness = Freshness::Requested;
+    pub(crate) fn reading_began(&mut self, reading_local_state: bool) {
+        self.new_reading_under_way |= std::mem::take(&mut self.needs_new_reading);
+        self.reading_local_state = reading_local_state;
+        if self.freshness == ReadingFreshness::Stale {
+            self.freshness = ReadingFreshness::Requested;
         }
     }
 
     pub(crate) fn reading_arrived(&mut self) {
-        self.inspected = self.inspecting;
-        if std::mem::take(&mut self.rereading) {
+        self.has_local_state = self.reading_local_state;
+        if std::mem::take(&mut self.new_reading_under_way) {
             self.wake();
         }
-        if self.freshness == Freshness::Requested {
-            self.freshness = Freshness::Fresh;
+        if self.freshness == ReadingFreshness::Requested {
+            self.freshness = ReadingFreshness::Fresh;
         }
     }
 
     pub(crate) fn is_due(&self, now: Duration) -> bool {
-        self.has_changed() || now >= self.due_at
+        self.awaits_new_reading() || now >= self.due_at
     }
 
     pub(crate) fn accepts_reading(&self, is_new: bool, is_recent: bool) -> bool {
-        self.freshness == Freshness::Fresh && (is_new || (is_recent && !self.has_changed()))
+        self.freshness == ReadingFreshness::Fresh
+            && (is_new || (is_recent && !self.awaits_new_reading()))
     }
 
-    /// Returns how long a reading has been awaited, if it is time for a step without one.
-    pub(crate) fn give_up_waiting(&mut self, now: Duration) -> Option<Duration> {
-        let (since, step_at) = self.waiting.get_or_insert((now, now + PATIENCE));
+    /// If a step without a reading of DRBD is due, returns how long the store has waited for a
+    /// reading.
+    pub(crate) fn step_without_reading_due(&mut self, now: Duration) -> Option<Duration> {
+        let (since, step_at) = self
+            .reading_wait
+            .get_or_insert((now, now + MAX_READING_WAIT));
         (now >= *step_at).then(|| {
-            *step_at = now + PATIENCE;
+            *step_at = now + MAX_READING_WAIT;
             now.saturating_sub(*since)
         })
     }
 
     pub(crate) fn begin_step(&mut self, next: Duration) {
-        (self.due_at, self.waiting) = (next, None);
+        (self.due_at, self.reading_wait) = (next, None);
     }
 
     pub(crate) fn next_step(&self, now: Duration) -> Duration {
-        match self.waiting {
+        match self.reading_wait {
             Some((_, step_at)) => step_at,
-            None if self.is_due(now) => now + PATIENCE,
+            None if self.is_due(now) => now + MAX_READING_WAIT,
             None => self.due_at,
         }
     }
@@ -110,13 +126,14 @@ mod tests {
     fn a_reading_that_began_before_an_answer_is_not_used() {
         let mut schedule = Schedule::default();
         schedule.reading_began(false);
-        schedule.invalidate();
+        schedule.invalidate_readings();
         schedule.reading_arrived();
         assert!(!schedule.accepts_reading(true, true));
 
-        // Events alone cannot starve the store.
+        // A DRBD event during a reading does not rule that reading out, or a stream of events would
+        // starve the store.
         schedule.reading_began(false);
-        schedule.reread();
+        schedule.request_reading();
         schedule.reading_arrived();
         assert!(schedule.accepts_reading(true, true));
         assert!(!schedule.accepts_reading(false, true));

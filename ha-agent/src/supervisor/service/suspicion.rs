@@ -1,4 +1,9 @@
-//! When a missed heartbeat may reset a connection: only if a false alarm would cost no more than a pause.
+//! Decides when missed heartbeats may reset a DRBD connection, which speeds up a failover.
+//!
+//! The alarm may be false, so a standby disconnects only if that would cost no more than a pause.
+//! Its replica must be in sync with the active node, and the active node must be able to write
+//! without it. Otherwise a false alarm could stop a healthy service, or a reconnect could overwrite
+//! the only good replica.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -10,39 +15,46 @@ use super::Service;
 use crate::supervisor::node::Context;
 
 /// The minimum time between two disconnects for missed heartbeats.
-const SUSPICION_PAUSE: Duration = Duration::from_secs(60);
+const HEARTBEAT_RESET_PAUSE: Duration = Duration::from_secs(60);
 
 /// How long a connected peer's heartbeats may be missing before the status says so.
-const BLOCKED_AFTER: Duration = Duration::from_secs(5);
+const HEARTBEATS_MISSING_AFTER: Duration = Duration::from_secs(5);
 
 impl Service {
-    /// Publishes whether each connected peer is heard. `runs` tells whether its agent runs, if that is known.
+    /// Publishes whether the heartbeats of each connected peer arrive. `agent_runs` tells whether a
+    /// peer's agent is running, if that is known.
     pub(in crate::supervisor) fn report_heartbeats(
         &mut self,
         cx: &Context<'_>,
-        runs: impl Fn(&str) -> Option<bool>,
+        agent_runs: impl Fn(&str) -> Option<bool>,
     ) {
-        let is_used = self.automatic().heartbeat.is_some() && self.resource.has_data(cx.me());
-        let mut due = std::mem::take(&mut self.heartbeats_due);
+        let uses_heartbeats =
+            self.automatic().heartbeat.is_some() && self.resource.has_data(cx.me());
+        let mut missing_since = std::mem::take(&mut self.heartbeats_missing_since);
         self.status.heartbeats.clear();
-        for peer in self.peers.iter().filter(|_| is_used) {
+        for peer in self.peers.iter().filter(|_| uses_heartbeats) {
             let hears = cx.host.hears(self.resource.nodes[peer].address);
             let is_connected = self.drbd.as_ref().is_some_and(|it| it.connected_to(peer));
             if hears == Some(true) {
                 self.status.heartbeats.insert(peer.clone(), true);
-            } else if is_connected && runs(peer).unwrap_or(hears.is_some()) {
-                let since = due.remove(peer).unwrap_or(cx.now);
-                self.heartbeats_due.insert(peer.clone(), since);
-                if cx.now >= since + BLOCKED_AFTER {
+            } else if is_connected && agent_runs(peer).unwrap_or(hears.is_some()) {
+                let since = missing_since.remove(peer).unwrap_or(cx.now);
+                self.heartbeats_missing_since.insert(peer.clone(), since);
+                if cx.now >= since + HEARTBEATS_MISSING_AFTER {
                     self.status.heartbeats.insert(peer.clone(), false);
                 }
             }
         }
     }
 
-    /// Makes DRBD notice at once that the active peer may have failed, if `silent` is its address.
-    /// Whether this node takes over is decided as after any lost connection.
-    pub(in crate::supervisor) fn suspect(&mut self, cx: &mut Context<'_>, silent: IpAddr) {
+    /// Drops the connection to the active peer if `silent` is its address, so that DRBD need not
+    /// wait for its own timeout. Whether this node takes over is decided as after any lost
+    /// connection.
+    pub(in crate::supervisor) fn handle_missed_heartbeat(
+        &mut self,
+        cx: &mut Context<'_>,
+        silent: IpAddr,
+    ) {
         let is_silent = |peer: &String| {
             let node = self.resource.nodes.get(peer);
             node.is_some_and(|node| node.address == silent)
@@ -52,26 +64,28 @@ impl Service {
             return;
         };
         self.downtime
-            .suspect(cx.now.saturating_sub(heartbeat.timeout));
+            .note_missed_heartbeat(cx.now.saturating_sub(heartbeat.timeout));
         if self.status.state == AgentState::Standby
             && self.status.engine.is_none()
-            // Otherwise this may be the only good copy, which a reconnect would overwrite.
+            // Unless the two are in sync, this node may have the only good replica, which a
+            // reconnect would overwrite.
             && self.drbd.as_ref().is_some_and(|drbd| drbd.in_sync_with(&peer))
-            // All standbys get the alarm, and the active node can spare one vote.
+            // With quorum only the first standby disconnects: all standbys get the alarm, but the
+            // active node can spare only one vote.
             && (!self.resource.by_quorum() || self.resource.others(&peer).first() == Some(&cx.me()))
             && self.status.disarmed.is_none()
-            && cx.node.unavailable().is_none()
+            && cx.node.why_unavailable().is_none()
             && self.may_start(cx.now)
-            && cx.now >= self.suspect_at
+            && cx.now >= self.next_heartbeat_reset_at
         {
-            self.suspect_at = cx.now + SUSPICION_PAUSE;
+            self.next_heartbeat_reset_at = cx.now + HEARTBEAT_RESET_PAUSE;
             self.reset_connection(cx, &peer, "no heartbeat");
         }
     }
 
     /// Whether this node is active, and could not go on writing if a standby disconnected.
     pub(in crate::supervisor) fn needs_standby(&self, me: &str) -> bool {
-        let can_spare = |drbd: &Drbd| {
+        let can_spare_standby = |drbd: &Drbd| {
             if self.resource.by_quorum() {
                 self.has_spare_vote(drbd, me)
             } else {
@@ -80,7 +94,7 @@ impl Service {
         };
         self.primary
             && self.automatic().heartbeat.is_some()
-            && !self.drbd.as_deref().is_some_and(can_spare)
+            && !self.drbd.as_deref().is_some_and(can_spare_standby)
     }
 
     fn has_spare_vote(&self, drbd: &Drbd, me: &str) -> bool {

@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use ha_failover::placement::{self, Automatic};
 
-/// Waits until the preferred node has been well for a while. After a return that did not last, it
-/// waits for twice as long.
+/// The timer of a failback. It waits until the preferred node has been eligible for `calm`. After a
+/// failback that did not last, it waits twice as long as before.
 #[derive(Clone, Debug)]
 pub(super) struct Failback {
-    /// For how long it has to be well, if the service is to go back at all.
+    /// How long the preferred node must be eligible, or `None` if failback is disabled.
     calm: Option<Duration>,
     healthy_since: Option<Duration>,
-    /// When the service was last moved back, and how long that had been waited for.
-    last: Option<(Duration, Duration)>,
+    /// When the last failback was due, and how long the wait before it was.
+    last_failback: Option<(Duration, Duration)>,
 }
 
 impl Failback {
     pub(super) fn new(automatic: &Automatic) -> Self {
-        let asked = automatic.failback == placement::Failback::WhenCalm;
+        let is_enabled = automatic.failback == placement::Failback::WhenCalm;
         Failback {
-            calm: asked.then_some(automatic.calm),
+            calm: is_enabled.then_some(automatic.calm),
             healthy_since: None,
-            last: None,
+            last_failback: None,
         }
     }
 
@@ -29,15 +29,15 @@ impl Failback {
         self.calm.is_some()
     }
 
-    /// Whether the service is to be moved back at `now`. `healthy`: it is served here, and the
-    /// preferred node could.
+    /// Whether a failback is due at `now`. `healthy` means that the service runs well on this node
+    /// and that the preferred node could take it over.
     pub(super) fn observe(&mut self, now: Duration, healthy: bool) -> bool {
         let Some(calm) = self.calm.filter(|_| healthy) else {
             self.healthy_since = None;
             return false;
         };
         let since = *self.healthy_since.get_or_insert(now);
-        let wait = match self.last {
+        let wait = match self.last_failback {
             Some((at, waited)) if since < at + 2 * waited => 2 * waited,
             _ => calm,
         };
@@ -45,7 +45,7 @@ impl Failback {
             return false;
         }
         self.healthy_since = None;
-        self.last = Some((now, wait));
+        self.last_failback = Some((now, wait));
         true
     }
 }
@@ -58,7 +58,7 @@ mod tests {
         Failback {
             calm: calm.map(Duration::from_secs),
             healthy_since: None,
-            last: None,
+            last_failback: None,
         }
     }
 
@@ -72,14 +72,14 @@ mod tests {
         };
         assert_eq!(moves(None, &|_| true), [0; 0]);
         assert_eq!(moves(Some(100), &|_| true), [100]);
-        // It was away for a moment.
+        // The preferred node was not eligible for a moment, which restarts the wait.
         assert_eq!(moves(Some(100), &|at| at != 60), [0; 0]);
     }
 
     #[test]
     fn a_return_that_does_not_last_is_tried_less_and_less_often() {
         let mut failback = failback(Some(100));
-        // It comes back 10 s after each move.
+        // The service returns to this node 10 s after each failback.
         let mut at = 0;
         let mut waited = Vec::new();
         for _ in 0..4 {
@@ -92,7 +92,7 @@ mod tests {
             at += 10;
         }
         assert_eq!(waited, [100, 200, 400, 800]);
-        // It has lasted this time.
+        // The last failback has lasted, so the wait is back to its first length.
         at += 2000;
         assert!(!failback.observe(Duration::from_secs(at), true));
         assert!(failback.observe(Duration::from_secs(at + 100), true));

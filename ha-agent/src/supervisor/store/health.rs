@@ -1,4 +1,9 @@
-//! Probes a store's containers and disk, repairs what it can in place, and names what it cannot.
+//! Probes a store's containers and disk. It restarts containers and detaches a bad disk, and
+//! reports the faults that only a move can repair.
+//!
+//! A disk is detached only while a connected peer is UpToDate, because the store would otherwise
+//! lose its last good replica. With etcd, the disk marker is set before the detach, so that the
+//! detached disk cannot become active with old data.
 
 use std::time::Duration;
 
@@ -11,67 +16,71 @@ use crate::supervisor::engine::Engine;
 use crate::supervisor::node::{Context, next_multiple};
 use crate::supervisor::service::{Cause, CauseKind, Service};
 
-/// Failed disk probes in a row before a detach.
-const STRIKES: u32 = 2;
+/// How many disk probes in a row must fail before the disk is detached.
+const FAILED_PROBES_BEFORE_DETACH: u32 = 2;
 
-/// How much longer a standby waits, so that it keeps its disk if both hang.
-const STANDBY_DELAY: Duration = Duration::from_secs(10);
+/// How much longer a standby waits before it detaches its disk. If the disks of both nodes hang,
+/// the active node detaches first and the standby keeps its disk.
+const STANDBY_DETACH_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 struct Probe {
     due_at: Duration,
     running: bool,
-    /// Something else has worked on the containers since it began.
-    overtaken: bool,
+    /// Something else has worked on the containers since the probe began, so its result is ignored.
+    result_is_stale: bool,
 }
 
 pub(super) struct Health {
-    /// Spreads the probes of many stores over their interval.
-    phase: Duration,
+    /// This store's offset in the probe interval, which spreads the probes of many stores.
+    probe_offset: Duration,
     containers: Probe,
     storage: Probe,
     restarts: Restarts,
-    /// Waits for a reading that shows whether a command is at work.
-    unjudged: Option<ProbeFailures>,
-    /// The containers were checked since anything else has worked on them.
-    pub(super) is_fresh: bool,
+    /// The result of the last container probe. It waits for the next step, whose reading shows
+    /// whether a command is working on the containers.
+    pending_probe_result: Option<ProbeFailures>,
+    /// A container probe has completed, and nothing else has worked on the containers since it
+    /// began.
+    pub(super) has_fresh_container_probe: bool,
     container_fault: Option<Cause>,
     storage_fault: Option<(StorageFault, String)>,
-    strikes: u32,
-    first_strike: Duration,
-    last_strike: Duration,
+    /// How many disk probes in a row have failed.
+    failed_disk_probes: u32,
+    first_disk_failure_at: Duration,
+    last_disk_failure_at: Duration,
     detaching: bool,
 }
 
 impl Health {
     pub(super) fn new(index: usize) -> Self {
         Health {
-            phase: Duration::from_secs(index as u64),
+            probe_offset: Duration::from_secs(index as u64),
             containers: Probe::default(),
             storage: Probe::default(),
             restarts: Restarts::default(),
-            unjudged: None,
-            is_fresh: false,
+            pending_probe_result: None,
+            has_fresh_container_probe: false,
             container_fault: None,
             storage_fault: None,
-            strikes: 0,
-            first_strike: Duration::ZERO,
-            last_strike: Duration::ZERO,
+            failed_disk_probes: 0,
+            first_disk_failure_at: Duration::ZERO,
+            last_disk_failure_at: Duration::ZERO,
             detaching: false,
         }
     }
 
-    /// Forgets the containers' history.
+    /// Forgets the containers' restart counts and faults, and asks for a new probe.
     pub(super) fn reset(&mut self) {
-        self.restarts.moved();
-        (self.unjudged, self.container_fault) = (None, None);
+        self.restarts.reset_after_move();
+        (self.pending_probe_result, self.container_fault) = (None, None);
         self.storage_fault
             .take_if(|(fault, _)| *fault == StorageFault::ReadOnly);
-        self.containers.overtaken = true;
+        self.containers.result_is_stale = true;
         self.probe_containers_now();
     }
 
-    pub(super) fn resume(&mut self) {
+    pub(super) fn reset_with_backoff(&mut self) {
         self.restarts = Restarts::default();
         self.reset();
     }
@@ -85,7 +94,7 @@ impl Health {
         self.container_fault = Some(Cause::new(CauseKind::Stuck, why));
     }
 
-    /// The fault that only a move can repair.
+    /// The current fault of the store that only a move can repair, if there is one.
     pub(super) fn fault(&self, service: &Service, cx: &Context<'_>) -> Option<Cause> {
         if service.automatic().failed_probes == 0 {
             return None;
@@ -107,31 +116,32 @@ impl Health {
                 why.unwrap_or("the local disk has failed or was detached"),
             ));
         }
-        let network = cx.node.networks.fault(cx.now, &service.networks);
+        let network = cx.node.networks.lasting_fault(cx.now, &service.networks);
         network
             .map(|why| Cause::new(CauseKind::Network, why))
             .or_else(|| self.container_fault.clone())
     }
 
-    /// Runs on standbys too, because a hung disk there stalls the active node's writes.
+    /// Probes the disk and the file system, and detaches a disk that keeps failing. This runs on
+    /// standbys too, because a hung disk there stalls the active node's writes.
     pub(super) fn watch_storage(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         service.disk_marker.detaching = self.detaching;
         if service.drbd.is_none() || lacks_disk(service) {
-            (self.strikes, service.disk_fault) = (0, None);
+            (self.failed_disk_probes, service.disk_fault) = (0, None);
             // A store that runs on a peer's disk can still become read-only.
             if !service.primary {
                 return;
             }
         }
-        let mut patience = match self.storage_fault {
+        let mut tolerated_time = match self.storage_fault {
             Some((StorageFault::DiskHung, _)) => service.resource.disk_timeout(),
             _ => Duration::ZERO,
         };
         if !service.primary {
-            patience = patience.saturating_add(STANDBY_DELAY);
+            tolerated_time = tolerated_time.saturating_add(STANDBY_DETACH_DELAY);
         }
-        if self.strikes >= STRIKES
-            && self.last_strike - self.first_strike >= patience
+        if self.failed_disk_probes >= FAILED_PROBES_BEFORE_DETACH
+            && self.last_disk_failure_at - self.first_disk_failure_at >= tolerated_time
             && !self.detaching
         {
             self.detach(service, cx);
@@ -146,7 +156,9 @@ impl Health {
         }
     }
 
-    /// With etcd the disk is marked first, so that no crash can come between the two.
+    /// Detaches the local disk if a connected peer is UpToDate. With etcd it first waits a limited
+    /// time for the disk marker to be saved, so that a crash after the detach does not leave a
+    /// stale disk unmarked.
     fn detach(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         let has_other_replica = (service.drbd.iter().flat_map(|drbd| drbd.copies()))
             .any(|(_, peer)| peer.connected() && peer.all_disks(Disk::UpToDate));
@@ -154,8 +166,8 @@ impl Health {
             return;
         }
         service.disk_marker.detaching = true;
-        if service.resource.by_quorum() || service.mark_disk(cx, true) {
-            (self.strikes, self.detaching) = (STRIKES - 1, true);
+        if service.resource.by_quorum() || service.set_disk_marker(cx, true) {
+            (self.failed_disk_probes, self.detaching) = (FAILED_PROBES_BEFORE_DETACH - 1, true);
             service.submit(cx, StoreJob::Detach);
         }
     }
@@ -175,28 +187,29 @@ impl Health {
         }
         if let Some((_, why)) = fault.as_ref().filter(|_| fault != self.storage_fault) {
             warn!(resource = %service.name, "{why}");
-            service.schedule.reread();
+            service.schedule.request_reading();
         }
         match fault {
             Some((StorageFault::DiskHung | StorageFault::DiskFailed, _)) => {
-                if self.strikes == 0 {
-                    self.first_strike = now;
+                if self.failed_disk_probes == 0 {
+                    self.first_disk_failure_at = now;
                 }
-                (self.strikes, self.last_strike) = (self.strikes + 1, now);
+                (self.failed_disk_probes, self.last_disk_failure_at) =
+                    (self.failed_disk_probes + 1, now);
                 self.storage.due_at = now + Duration::from_secs(1);
             }
-            _ => self.strikes = 0,
+            _ => self.failed_disk_probes = 0,
         }
         service.disk_fault = fault
             .as_ref()
-            .filter(|_| self.strikes > 0)
+            .filter(|_| self.failed_disk_probes > 0)
             .map(|(_, why)| why.clone());
         self.storage_fault = fault;
     }
 
     pub(super) fn detach_ended(&mut self, service: &mut Service, result: JobResult) {
         self.detaching = false;
-        service.schedule.invalidate();
+        service.schedule.invalidate_readings();
         match result {
             Ok(_) => {
                 warn!(resource = %service.name, "detached the local disk; after its repair, run `failover up {}`", service.name);
@@ -210,28 +223,33 @@ impl Health {
         }
     }
 
-    /// Returns whether a peer stalls the writes. Drops it when its own agent has had the time to detach its disk.
-    pub(super) fn follow_stall(&self, service: &mut Service, cx: &mut Context<'_>) -> bool {
-        let Some((peer, since)) = service.stall.clone() else {
+    /// Returns whether a peer stalls the writes. Disconnects that peer once its own agent has had
+    /// enough time to detach its disk.
+    pub(super) fn handle_stalling_peer(&self, service: &mut Service, cx: &mut Context<'_>) -> bool {
+        let Some((peer, since)) = service.stalling_peer.clone() else {
             return false;
         };
-        service.degraded = Some(format!(
+        service.degraded_reason = Some(format!(
             "{peer} does not acknowledge writes, so failed health checks do not count"
         ));
         service.report_running();
-        let patience = service
+        let tolerated_time = service
             .resource
             .disk_timeout()
-            .saturating_add(3 * STANDBY_DELAY);
-        if cx.now.saturating_sub(since) >= patience && service.status.engine.is_none() {
+            .saturating_add(3 * STANDBY_DETACH_DELAY);
+        if cx.now.saturating_sub(since) >= tolerated_time && service.status.engine.is_none() {
             service.reset_connection(cx, &peer, "no acknowledgement");
         }
         true
     }
 
-    pub(super) fn pause_containers(&mut self, service: &mut Service) {
-        self.is_fresh = false;
-        (self.containers.overtaken, self.unjudged, service.stall) = (true, None, None);
+    pub(super) fn pause_container_probes(&mut self, service: &mut Service) {
+        self.has_fresh_container_probe = false;
+        (
+            self.containers.result_is_stale,
+            self.pending_probe_result,
+            service.stalling_peer,
+        ) = (true, None, None);
         self.probe_containers_now();
     }
 
@@ -241,14 +259,14 @@ impl Health {
         engine: &mut dyn Engine,
         cx: &mut Context<'_>,
     ) {
-        if let Some(failures) = self.unjudged.take() {
-            self.judge(service, engine, cx, &failures);
+        if let Some(failures) = self.pending_probe_result.take() {
+            self.act_on_probe_result(service, engine, cx, &failures);
         }
         if service.is_idle() && !self.containers.running && cx.now >= self.containers.due_at {
             self.containers = Probe {
                 due_at: self.next_probe(service, cx.now),
                 running: true,
-                overtaken: false,
+                result_is_stale: false,
             };
             service.submit(cx, StoreJob::ProbeContainers);
         }
@@ -260,24 +278,28 @@ impl Health {
         now: Duration,
         result: JobResult,
     ) {
-        (self.containers.running, self.is_fresh) = (false, !self.containers.overtaken);
+        (self.containers.running, self.has_fresh_container_probe) =
+            (false, !self.containers.result_is_stale);
         match result {
-            _ if self.containers.overtaken => {}
+            _ if self.containers.result_is_stale => {}
             Ok(Output::Containers(failures)) => {
                 if !failures.is_empty() {
-                    service.schedule.invalidate();
+                    service.schedule.invalidate_readings();
                 }
-                (self.unjudged, service.stall) = (Some(failures), None);
+                (self.pending_probe_result, service.stalling_peer) = (Some(failures), None);
             }
             Ok(Output::Stalled(peer)) => {
-                let known = service.stall.take().filter(|(known, _)| *known == peer);
-                service.stall = known.or(Some((peer, now)));
+                let known = service
+                    .stalling_peer
+                    .take()
+                    .filter(|(known, _)| *known == peer);
+                service.stalling_peer = known.or(Some((peer, now)));
             }
             _ => {}
         }
     }
 
-    fn judge(
+    fn act_on_probe_result(
         &mut self,
         service: &mut Service,
         engine: &mut dyn Engine,
@@ -289,16 +311,16 @@ impl Health {
             .map(|name| (name.clone(), !failures.contains_key(name)))
             .collect();
         if failures.is_empty() {
-            (self.container_fault, service.hung) = (None, false);
+            (self.container_fault, service.last_operation_hung) = (None, false);
             service.clear_stuck();
-        } else if self.strikes > 0 {
-            // A restart would hang on the same disk.
+        } else if self.failed_disk_probes > 0 {
+            // The local disk is failing its probes, and a restart would hang on that disk too.
             return;
         }
         let recovery =
             self.restarts
                 .observe(&service.policy(), &service.resource, cx.now, failures);
-        if recovery.forget {
+        if recovery.clear_failed_nodes {
             engine.clear_failed_nodes(service, cx);
         }
         if let Some(why) = recovery.relocate {
@@ -308,7 +330,7 @@ impl Health {
         if let Some((container, why)) = recovery.restart {
             warn!(resource = %service.name, "restarting container {container}: {why}");
             let reason = format!("container {container}: {why}");
-            service.begin(cx, Operation::Restart(container), Some(reason));
+            service.begin_operation(cx, Operation::Restart(container), Some(reason));
         }
     }
 
@@ -318,7 +340,7 @@ impl Health {
     }
 
     fn next_probe(&self, service: &Service, now: Duration) -> Duration {
-        next_multiple(now + self.phase, service.automatic().probe_every) - self.phase
+        next_multiple(now + self.probe_offset, service.automatic().probe_every) - self.probe_offset
     }
 }
 

@@ -1,4 +1,9 @@
-//! The last rungs of recovery, for a store that cannot be stopped in order.
+//! The last rungs of recovery, for a store that cannot be stopped cleanly: a forced stop, and then
+//! an eviction.
+//!
+//! The escalation begins only if the cluster is armed and a peer can take over, because it kills
+//! the containers and would otherwise only end whatever service is left. A step also evicts the
+//! store only while both conditions hold.
 
 use std::time::Duration;
 
@@ -10,41 +15,43 @@ use crate::supervisor::node::Context;
 use crate::supervisor::service::{Cause, CauseKind, Service};
 
 /// How long forced stops are attempted before the store is evicted.
-const FORCE_TIMEOUT: Duration = Duration::from_secs(10);
+const FORCED_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(super) struct Ladder {
-    /// Set while the containers are silenced and the store is stopped by force.
+pub(super) struct RecoveryLadder {
+    /// When the store is evicted. It is set while the containers are silenced and forced stops are
+    /// attempted.
     evict_at: Option<Duration>,
 }
 
-impl Ladder {
+impl RecoveryLadder {
     pub(super) fn step(
         &mut self,
         service: &mut Service,
         engine: &mut dyn Engine,
         cx: &mut Context<'_>,
     ) {
-        let Some(why) = service.stuck.clone() else {
+        let Some(why) = service.stuck_reason.clone() else {
             (self.evict_at, service.escalated) = (None, false);
             return;
         };
         let target = match &service.status.disarmed {
             Some(disarmed) => Err(disarmed.line()),
-            None => engine.target(service, None, CauseKind::Stuck),
+            None => engine.choose_target(service, None, CauseKind::Stuck),
         };
         if let (None, Err(no)) = (self.evict_at, &target) {
-            service.degraded = Some(format!("{why}; {no}"));
+            service.degraded_reason = Some(format!("{why}; {no}"));
             return;
         }
         let evict_at = *self.evict_at.get_or_insert_with(|| {
             service.submit(cx, StoreJob::InterruptCommand { only_hung: false });
-            // What has already survived its kill gets no more time.
+            // If the last operation has hung, a forced stop would hang too, so the eviction is due
+            // at once.
             cx.now
-                + if service.hung {
+                + if service.last_operation_hung {
                     Duration::ZERO
                 } else {
-                    FORCE_TIMEOUT
+                    FORCED_STOP_TIMEOUT
                 }
         });
         service.escalated = true;
@@ -66,7 +73,7 @@ impl Ladder {
             service
                 .status
                 .set_state(AgentState::Stopping, format!("stepping down: {text}"));
-            service.degraded = Some(text);
+            service.degraded_reason = Some(text);
         }
     }
 }

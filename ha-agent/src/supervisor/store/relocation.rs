@@ -1,4 +1,5 @@
-//! Moves a settled store: away from a fault, or back to its preferred node.
+//! Moves a store that is fully started on this node: away from a fault, or back to its preferred
+//! node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,15 +14,17 @@ use crate::supervisor::service::{Cause, CauseKind, Service};
 
 /// The pause before a second move for the same kind of fault. It doubles up to `calm`, so that a
 /// fault which follows the store cannot bounce it between the nodes.
-const FIRST_PAUSE: Duration = Duration::from_secs(15);
+const FIRST_MOVE_PAUSE: Duration = Duration::from_secs(15);
 
-const LOCKED_PAUSE: Duration = Duration::from_secs(5);
+/// The pause before a switchover that found the store locked is attempted again.
+const LOCKED_STORE_PAUSE: Duration = Duration::from_secs(5);
 
 pub(super) struct Relocation {
     /// When each kind of fault last caused a move, and the pause after it.
     attempts: BTreeMap<CauseKind, (Duration, Duration)>,
     last_target: Option<String>,
     failback: Failback,
+    /// The check of a switchover to the preferred node has passed, so the next step may fail back.
     failback_approved: bool,
 }
 
@@ -39,44 +42,50 @@ impl Relocation {
         self.attempts.clear();
     }
 
-    pub(super) fn escape(
+    pub(super) fn move_away_from_fault(
         &mut self,
         service: &mut Service,
         engine: &mut dyn Engine,
         cx: &mut Context<'_>,
         cause: Cause,
     ) {
-        let mut last = self.attempts.get(&cause.kind).copied();
-        // An attempt that has found the store locked has moved nothing.
-        last.take_if(|(at, _)| service.lock_wait.is_some() && cx.now >= *at + LOCKED_PAUSE);
-        // After a failed attempt the next peer gets its turn, and also if the container has failed on the last one.
-        let failed = self
+        let mut last_attempt = self.attempts.get(&cause.kind).copied();
+        // A switchover that found the store locked has moved nothing, so only the short pause
+        // applies.
+        last_attempt
+            .take_if(|(at, _)| service.lock_wait.is_some() && cx.now >= *at + LOCKED_STORE_PAUSE);
+        // Try the next peer if the switchover to the last target has failed, or if a failing
+        // container has come here from that peer.
+        let failed_peer = self
             .last_target
             .as_ref()
             .filter(|_| service.switchover_error.is_some())
             .or(service
-                .came_from
+                .last_active_peer
                 .as_ref()
                 .filter(|_| cause.kind == CauseKind::Container));
-        let mut later = service
+        let mut later_peers = service
             .peers
             .iter()
-            .skip_while(|peer| Some(*peer) != failed)
+            .skip_while(|peer| Some(*peer) != failed_peer)
             .skip(1);
-        let next = later.find_map(|peer| engine.target(service, Some(peer), cause.kind).ok());
-        let obstacle = match next.map_or_else(|| engine.target(service, None, cause.kind), Ok) {
-            Err(no) => no,
-            Ok(_) if last.is_some_and(|(at, pause)| cx.now < at + pause) => {
+        let next =
+            later_peers.find_map(|peer| engine.choose_target(service, Some(peer), cause.kind).ok());
+        let obstacle = match next
+            .map_or_else(|| engine.choose_target(service, None, cause.kind), Ok)
+        {
+            Err(why_no_target) => why_no_target,
+            Ok(_) if last_attempt.is_some_and(|(at, pause)| cx.now < at + pause) => {
                 let error = service.switchover_error.as_deref();
                 error
                     .unwrap_or("it moved for the same reason a moment ago")
                     .to_owned()
             }
             Ok(to) => {
-                let calm = service.automatic().calm.max(FIRST_PAUSE);
-                let pause = match last {
+                let calm = service.automatic().calm.max(FIRST_MOVE_PAUSE);
+                let pause = match last_attempt {
                     Some((at, pause)) if cx.now < at + pause + calm => calm.min(2 * pause),
-                    _ => FIRST_PAUSE,
+                    _ => FIRST_MOVE_PAUSE,
                 };
                 self.attempts.insert(cause.kind, (cx.now, pause));
                 warn!(resource = %service.name, "requesting a switchover to {to}: {}", cause.text);
@@ -85,7 +94,7 @@ impl Relocation {
                 return engine.switch_over(service, cx, &to, cause);
             }
         };
-        service.degraded = Some(format!("{}; {obstacle}", cause.text));
+        service.degraded_reason = Some(format!("{}; {obstacle}", cause.text));
         service.report_running();
     }
 
@@ -97,13 +106,13 @@ impl Relocation {
         healthy: bool,
     ) {
         let preferred = &service.resource.owner;
-        let possible = healthy
+        let can_fail_back = healthy
             && self.failback.is_enabled()
             && preferred != cx.me()
             && engine
-                .target(service, Some(preferred), CauseKind::Failback)
+                .choose_target(service, Some(preferred), CauseKind::Failback)
                 .is_ok();
-        if std::mem::take(&mut self.failback_approved) && possible {
+        if std::mem::take(&mut self.failback_approved) && can_fail_back {
             let to = preferred.clone();
             info!(resource = %service.name, "failing back to {to}");
             engine.switch_over(
@@ -112,7 +121,7 @@ impl Relocation {
                 &to,
                 Cause::new(CauseKind::Failback, "failback to the preferred node"),
             );
-        } else if self.failback.observe(cx.now, possible) {
+        } else if self.failback.observe(cx.now, can_fail_back) {
             service.submit(cx, StoreJob::CheckSwitchover(preferred.clone()));
         }
     }

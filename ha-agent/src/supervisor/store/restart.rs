@@ -8,33 +8,35 @@ use ha_failover::{Resource, Trouble};
 
 use crate::host::ProbeFailures;
 
-/// The wait for another round of moves doubles at most this often.
+/// How many times the wait before failed nodes are tried again can double.
 const MAX_DOUBLINGS: u32 = 6;
 
-/// What to do after a probe.
+/// The recovery actions that follow from a probe of the containers.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Recovery {
-    /// A container, and the reason.
+    /// The name of the container to restart, and the reason.
     pub(super) restart: Option<(String, String)>,
     /// Why another node should be tried.
     pub(super) relocate: Option<String>,
     /// The nodes on which containers have failed may be tried again.
-    pub(super) forget: bool,
+    pub(super) clear_failed_nodes: bool,
 }
 
 #[derive(Default)]
 pub(super) struct Restarts {
     attempts: BTreeMap<String, Attempts>,
-    /// Whether all containers are healthy or some need another node, and since when.
-    lasting: Option<(bool, Duration)>,
-    /// How often the failed nodes were forgotten although the fault lasted.
-    rounds: u32,
+    /// Whether all containers passed the last probe, and since when the probes have had that
+    /// result.
+    health_since: Option<(bool, Duration)>,
+    /// How many times in a row the list of failed nodes was cleared while the fault persisted.
+    failed_rounds: u32,
 }
 
 impl Restarts {
-    /// Begins anew after a move. Its rounds still count, so that a fault which follows the store moves it less and less.
-    pub(super) fn moved(&mut self) {
-        (self.attempts, self.lasting) = Default::default();
+    /// Resets the restart counts after a move. `failed_rounds` is kept, so that a fault which
+    /// follows the store moves it less and less often.
+    pub(super) fn reset_after_move(&mut self) {
+        (self.attempts, self.health_since) = Default::default();
     }
 
     pub(super) fn observe(
@@ -68,29 +70,31 @@ impl Restarts {
                 };
                 recovery.relocate.get_or_insert_with(why);
             }
-            // One at a time; the others wait for the next probe.
+            // Only one container is restarted at a time. The others wait for the next probe.
             if response.restart && recovery.restart.is_none() {
                 attempts.restart(policy, now);
                 recovery.restart = Some((name.clone(), trouble.to_string()));
             }
         }
-        recovery.forget = self.has_lasted(policy, now, failures.is_empty());
+        recovery.clear_failed_nodes = self.may_retry_failed_nodes(policy, now, failures.is_empty());
         recovery
     }
 
-    fn has_lasted(&mut self, policy: &Policy, now: Duration, healthy: bool) -> bool {
-        self.lasting
+    /// Whether the containers have been healthy, or unhealthy, for so long that the nodes on which
+    /// they failed may be tried again.
+    fn may_retry_failed_nodes(&mut self, policy: &Policy, now: Duration, healthy: bool) -> bool {
+        self.health_since
             .take_if(|(was_healthy, _)| *was_healthy != healthy);
-        let (_, since) = self.lasting.get_or_insert((healthy, now));
-        let rounds = if healthy { 0 } else { self.rounds };
-        if now.saturating_sub(*since) < policy.calm().saturating_mul(1 << rounds) {
+        let (_, since) = self.health_since.get_or_insert((healthy, now));
+        let failed_rounds = if healthy { 0 } else { self.failed_rounds };
+        if now.saturating_sub(*since) < policy.calm().saturating_mul(1 << failed_rounds) {
             return false;
         }
         *since = now;
-        self.rounds = if healthy {
+        self.failed_rounds = if healthy {
             0
         } else {
-            MAX_DOUBLINGS.min(rounds + 1)
+            MAX_DOUBLINGS.min(failed_rounds + 1)
         };
         true
     }
@@ -139,7 +143,7 @@ mod tests {
             let forgets = |minute: &u64| {
                 restarts
                     .observe(&Policy::default(), &resource, at(minute), &failures)
-                    .forget
+                    .clear_failed_nodes
             };
             minutes.filter(forgets).collect::<Vec<_>>()
         };
