@@ -1,10 +1,19 @@
-//! The planner: `plan(facts, placement, request)` is pure, and returns all
-//! findings at once.
+//! The planner turns the facts of one node and a request into a plan, or into a refusal that lists
+//! every reason at once.
 //!
-//! A plan is made from the current state, so a rerun after a crash plans only
-//! the remaining steps: a stopped container is not stopped again, a mounted
-//! store is not mounted again. The journal is only used for what cannot be
-//! observed, such as which containers ran at the beginning.
+//! Planning does no I/O. The real node, the simulator and a dry run therefore get the same plan
+//! from the same facts, and a refused request has changed nothing. A check that finds a problem
+//! records a finding and usually lets planning continue. Steps may thus be added after an error,
+//! but a single finding of severity `Error` discards all of them.
+//!
+//! A plan is made from the current state, so a rerun after a crash plans only the remaining steps:
+//! a stopped container is not stopped again, and a mounted store is not mounted again. The
+//! operation journal supplies only what cannot be observed, such as which containers ran before the
+//! interrupted operation.
+//!
+//! A rollback must restore the state before the first of the interrupted runs, not the state that
+//! the rerun found. Otherwise a failed rerun of `release` would leave stopped the containers that
+//! the first run had stopped. So a step that is already done can still get a rollback entry.
 
 mod adopt;
 mod answers;
@@ -36,11 +45,11 @@ use crate::placement::{ContainerSpec, Resource, listed};
 
 /// The deadline for steps that are fast unless the machine is very busy:
 /// records, reading state, sending a packet.
-const QUICK: Duration = Duration::from_secs(60);
+const QUICK_STEP_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Requests that may leave a node Primary for a good reason when they are
-/// interrupted.
-const SERVED: [&str; 6] = [
+/// The requests whose interruption explains why a node is Primary although its ledger does not name
+/// it as the owner.
+const REQUESTS_EXPLAINING_PRIMARY: [&str; 6] = [
     "initialize",
     "start",
     "handover",
@@ -58,7 +67,7 @@ const SERVED: [&str; 6] = [
 /// A [`Refusal`] when at least one finding is an error.
 pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Plan, Refusal> {
     let mut planner = Planner::new(facts, resource, request);
-    if planner.check_preconditions(request) && planner.managed(request) {
+    if planner.check_preconditions(request) && planner.check_is_managed(request) {
         match request {
             Request::Prepare => planner.configure(true, resource.deadlines.connect),
             Request::Up => planner.configure(false, resource.deadlines.connect),
@@ -140,7 +149,7 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
         resource: resource.name.clone(),
         findings,
     };
-    let objections = planner.objections();
+    let objections = planner.errors_from_answers();
     let mut findings = planner.findings;
     if settle(&mut findings) {
         return Err(refusal(findings));
@@ -149,7 +158,7 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
         return Err(refusal(objections));
     }
     #[cfg(test)]
-    seeded::spoil(&mut planner.steps, &mut planner.undo, &mut planner.evidence);
+    seeded::apply_fault(&mut planner.steps, &mut planner.undo, &mut planner.evidence);
     let mut steps = planner.steps;
     for step in &mut steps {
         step.predicted_ms = facts.timings.get(step.action.name()).copied();
@@ -177,14 +186,15 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
     })
 }
 
-/// What does not fit between a placement and a node, whatever is asked for next there.
-pub(crate) fn fits(facts: &Facts, resource: &Resource) -> Vec<Finding> {
-    let blank = |disk: &BackingDisk| matches!(disk, BackingDisk::Blank);
+/// Returns the problems that this node would have with the placement of `resource`. It plans
+/// whichever of `adopt`, `prepare` and `up` the node needs next, and keeps only the findings.
+pub(crate) fn placement_findings(facts: &Facts, resource: &Resource) -> Vec<Finding> {
+    let is_blank = |disk: &BackingDisk| matches!(disk, BackingDisk::Blank);
     let adopted = facts.ledger.owner.is_some() && !facts.ledger.handed_back;
-    let served = |d: &Drbd| d.role == Role::Primary || d.primary_peer().is_some();
+    let has_primary = |d: &Drbd| d.role == Role::Primary || d.primary_peer().is_some();
     let request = match &facts.drbd {
-        Some(drbd) if served(drbd) && !adopted => Request::Adopt,
-        None if facts.disks.values().any(blank) => Request::Prepare,
+        Some(drbd) if has_primary(drbd) && !adopted => Request::Adopt,
+        None if facts.disks.values().any(is_blank) => Request::Prepare,
         _ => Request::Up,
     };
     let mut planner = Planner::new(facts, resource, &request);
@@ -192,7 +202,7 @@ pub(crate) fn fits(facts: &Facts, resource: &Resource) -> Vec<Finding> {
         if request == Request::Adopt {
             planner.adopt();
         } else {
-            planner.configure(request == Request::Prepare, QUICK);
+            planner.configure(request == Request::Prepare, QUICK_STEP_DEADLINE);
             if resource.has_data(&facts.node) {
                 planner.check_startable();
             }
@@ -200,8 +210,8 @@ pub(crate) fn fits(facts: &Facts, resource: &Resource) -> Vec<Finding> {
     }
     let mut findings = planner.findings;
     for hazard in facts.hazards(resource) {
-        let same = |f: &Finding| f.code == hazard.code && f.subject == hazard.subject;
-        if !findings.iter().any(same) {
+        let is_duplicate = |f: &Finding| f.code == hazard.code && f.subject == hazard.subject;
+        if !findings.iter().any(is_duplicate) {
             findings.push(hazard);
         }
     }
@@ -212,15 +222,15 @@ pub(crate) fn fits(facts: &Facts, resource: &Resource) -> Vec<Finding> {
     ));
     // `prepare` and `up` make the mount point.
     findings.retain(|f| {
-        let made = f.code == Code::MountPointMissing && facts.drbd.is_none();
-        !made && f.code != Code::NothingToDo
+        let will_be_created = f.code == Code::MountPointMissing && facts.drbd.is_none();
+        !will_be_created && f.code != Code::NothingToDo
     });
     findings
 }
 
-/// The state that a rollback restores: the current one, or the one before the first of the
-/// continued operations.
-fn before(facts: &Facts, request: &str) -> Before {
+/// Returns the state that a rollback restores. That is the current state, unless `request`
+/// continues an interrupted operation: then it is the state before that operation.
+fn rollback_baseline(facts: &Facts, request: &str) -> Before {
     if let Some(open) = &facts.open
         && Request::name_carries_on(request, &open.request)
     {
@@ -240,14 +250,19 @@ fn before(facts: &Facts, request: &str) -> Before {
     }
 }
 
+/// Collects the findings, steps and rollback of one request on one node.
 struct Planner<'a> {
     facts: &'a Facts,
     resource: &'a Resource,
     findings: Vec<Finding>,
     steps: Vec<Step>,
+    /// The rollback, in the order in which it runs.
     undo: Vec<Undo>,
+    /// The changes that the rollback does not revert.
     lasting: Vec<Lasts>,
+    /// The nodes that must be proved off before the plan may run.
     evidence: Vec<EvidenceNeed>,
+    /// The state that the rollback restores.
     before: Before,
 }
 
@@ -261,10 +276,11 @@ impl<'a> Planner<'a> {
             undo: Vec::new(),
             lasting: Vec::new(),
             evidence: Vec::new(),
-            before: before(facts, request.name()),
+            before: rollback_baseline(facts, request.name()),
         }
     }
 
+    /// Adds a finding that refuses the request.
     fn error(
         &mut self,
         code: Code,
@@ -285,6 +301,7 @@ impl<'a> Planner<'a> {
         ));
     }
 
+    /// Adds a finding that is shown with the plan, and does not refuse the request.
     fn warn(
         &mut self,
         code: Code,
@@ -301,7 +318,7 @@ impl<'a> Planner<'a> {
         ));
     }
 
-    fn report(&mut self, findings: impl IntoIterator<Item = Finding>) {
+    fn add_findings(&mut self, findings: impl IntoIterator<Item = Finding>) {
         for f in findings {
             match f.severity {
                 Severity::Error => self.error(f.code, &f.subject, &f.evidence, f.advice()),
@@ -310,27 +327,27 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The remedy of running a subcommand for this resource on this node.
-    fn here(&self, request: Subcommand) -> Remedy {
-        request.of(&self.resource.name).on(&self.facts.node)
+    /// Returns the remedy "run this subcommand for this resource on this node".
+    fn remedy_here(&self, subcommand: Subcommand) -> Remedy {
+        subcommand.of(&self.resource.name).on(&self.facts.node)
     }
 
-    fn name(&self) -> String {
+    fn resource_name(&self) -> String {
         self.resource.name.clone()
     }
 
     /// The other nodes with a replica, the preferred one first.
-    fn others(&self) -> Vec<&'a str> {
+    fn other_replica_nodes(&self) -> Vec<&'a str> {
         self.resource.others(&self.facts.node)
     }
 
-    /// The same for a sentence: "the peer" if there are only two nodes.
-    fn peer(&self) -> String {
-        listed(&self.others())
+    /// Lists the names of the other nodes with a replica, for use in a message.
+    fn peer_names_text(&self) -> String {
+        listed(&self.other_replica_nodes())
     }
 
     /// The device that carries the store.
-    fn device(&self) -> PathBuf {
+    fn store_device(&self) -> PathBuf {
         let facts = self.facts;
         let volume = self.resource.volume;
         if let Some(volume) = facts.conf.volumes.get(&volume) {
@@ -341,8 +358,9 @@ impl<'a> Planner<'a> {
         mounted.or_else(by_kernel).unwrap_or_default()
     }
 
-    fn step(&mut self, action: Action, deadline: Duration) {
-        // An unreadable record is not overwritten; a finding reports it.
+    fn add_step(&mut self, action: Action, deadline: Duration) {
+        // An unreadable ledger must not be overwritten, so steps that only update records are left
+        // out. `check_unreadable` reports the ledger.
         if action.only_records() && self.facts.ledger_unseen() {
             return;
         }
@@ -350,26 +368,28 @@ impl<'a> Planner<'a> {
     }
 
     /// Adds a step during which the service is down.
-    fn in_gap(&mut self, action: Action, deadline: Duration) -> &mut Step {
+    fn add_downtime_step(&mut self, action: Action, deadline: Duration) -> &mut Step {
         let mut step = Step::new(action, deadline);
         step.in_gap = true;
         self.steps.push(step);
         self.steps.last_mut().expect("pushed just now")
     }
 
-    /// Like [`Planner::in_gap`], and adds the rollback of the step for when it has started.
-    fn reversible(&mut self, action: Action, deadline: Duration) -> &mut Step {
+    /// Adds a step during which the service is down, and a rollback entry that applies once the
+    /// step has started.
+    fn add_reversible_step(&mut self, action: Action, deadline: Duration) -> &mut Step {
         self.add_rollback(self.steps.len(), &action);
-        self.in_gap(action, deadline)
+        self.add_downtime_step(action, deadline)
     }
 
-    /// Adds the rollback of `action` at the beginning of the rollback list, for when the step
-    /// `from` has started.
-    fn add_rollback(&mut self, from: usize, action: &Action) {
+    /// Adds the inverse of `action`, if it has one, at the front of the rollback, so that later
+    /// steps are undone first. The entry applies once the step at index `from_step` has started.
+    /// Callers pass 0 for an action that an interrupted run has already performed.
+    fn add_rollback(&mut self, from_step: usize, action: &Action) {
         let resource = self.resource;
         let deadlines = &resource.deadlines;
         let container = |name: &String| resource.containers.iter().find(|c| c.name == *name);
-        let (back, deadline) = match action {
+        let (inverse, deadline) = match action {
             Action::StartContainer { name } => (
                 Action::StopContainer { name: name.clone() },
                 container(name).map(ContainerSpec::stop_within),
@@ -386,7 +406,7 @@ impl<'a> Planner<'a> {
             ),
             Action::Unmount { target } => (
                 Action::Mount {
-                    device: self.device(),
+                    device: self.store_device(),
                     target: target.clone(),
                 },
                 Some(deadlines.mount),
@@ -407,7 +427,7 @@ impl<'a> Planner<'a> {
             | Action::PromoteUnfenced { .. } => (Action::Demote, Some(deadlines.demote)),
             _ => return,
         };
-        let mut undo = Undo::new(from, back, deadline.unwrap_or(QUICK));
+        let mut undo = Undo::new(from_step, inverse, deadline.unwrap_or(QUICK_STEP_DEADLINE));
         undo.waits_for = match &undo.action {
             Action::StartContainer { name } => {
                 container(name).and_then(|c| resource.starts_after(c))
@@ -418,20 +438,21 @@ impl<'a> Planner<'a> {
         self.undo.insert(0, undo);
     }
 
-    /// Adds an action at the end of the rollback list, for when the step `from` has started.
-    fn undo(&mut self, from: usize, action: Action, deadline: Duration) {
-        self.undo.push(Undo::new(from, action, deadline));
+    /// Adds `action` at the end of the rollback. The entry applies once the step at index
+    /// `from_step` has started.
+    fn append_to_rollback(&mut self, from_step: usize, action: Action, deadline: Duration) {
+        self.undo.push(Undo::new(from_step, action, deadline));
     }
 
-    /// Records what the rollback does not revert once the next added step has started.
-    fn lasts(&mut self, what: Irreversible) {
+    /// Declares a change that the rollback cannot revert once the next added step has started.
+    fn mark_irreversible(&mut self, what: Irreversible) {
         self.lasting.push(Lasts {
             what,
             once_begun: self.steps.len(),
         });
     }
 
-    /// Whether this node is active: the store is mounted and the node is Primary.
+    /// Whether DRBD's role on this node is Primary. The store need not be mounted.
     fn is_primary(&self) -> bool {
         self.facts
             .drbd
@@ -439,7 +460,8 @@ impl<'a> Planner<'a> {
             .is_some_and(|d| d.role == Role::Primary)
     }
 
-    fn open_is(&self, request: &str) -> bool {
+    /// Whether the operation journal ends in an unfinished operation with this request name.
+    fn has_interrupted(&self, request: &str) -> bool {
         self.facts
             .open
             .as_ref()

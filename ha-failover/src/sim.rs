@@ -327,7 +327,7 @@ impl Model {
             && let Some(node) = self.nodes.get_mut(name)
         {
             let boot_id = format!("boot-{}", node.boot);
-            ownership::seen(&mut node.ledger, &drbd, name, &boot_id, &at);
+            ownership::record_drbd_state(&mut node.ledger, &drbd, name, &boot_id, &at);
         }
     }
 

@@ -1,10 +1,16 @@
 //! Proof that a node is off, as a type that cannot be created by accident.
 //!
-//! A takeover promotes without the consent of the failed nodes. Nothing on the local node can
-//! justify that, so [`Plan::with_evidence`](crate::Plan::with_evidence) requires a
-//! [`FenceEvidence`]. There are two ways to get one: a fence agent switched the node off and then
-//! *read back* that it is off, or an operator confirms it in writing. It can be serialized, for the
-//! journal, but not deserialized.
+//! A takeover promotes without the consent of the failed nodes. If one of them is in fact still
+//! writing, the result is a split brain. Nothing on the local node can rule that out, so
+//! [`Plan::with_evidence`](crate::Plan::with_evidence) requires a [`FenceEvidence`].
+//!
+//! There are only two ways to get evidence. Either a fence agent switches the node off and then
+//! *reads back* that it is off, or an operator confirms that in writing. A fence agent's success
+//! alone is not enough, because an agent can succeed without cutting the power.
+//!
+//! Evidence names one node and expires, because a node that was off can be switched on again. It
+//! can be serialized for the operation journal, but not deserialized, so a rerun after a crash must
+//! obtain new evidence.
 
 use std::fmt;
 use std::time::Duration;
@@ -88,19 +94,25 @@ impl fmt::Display for Attestation {
 #[derive(Debug, Serialize, PartialEq, Eq)]
 #[must_use = "evidence proves nothing until a plan takes it"]
 pub struct FenceEvidence {
+    /// The node that is off.
     node: String,
     proof: Proof,
-    /// Wall clock, for display.
+    /// When the evidence was obtained, by the wall clock. It is only displayed.
     at: String,
-    /// When it was obtained, in milliseconds since boot: [`FenceEvidence::VALID`] counts from then.
+    /// When the evidence was obtained, in milliseconds since boot. [`FenceEvidence::VALID`] counts
+    /// from then.
     #[serde(skip)]
     obtained_ms: u64,
 }
 
+/// How a node was shown to be off.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case", tag = "kind")]
 enum Proof {
+    /// The fence agent `agent` has switched the node off and read that back. `before` is the power
+    /// state that it reported first.
     Fenced { before: Power, agent: String },
+    /// An operator has stated in writing that the node is off.
     Attested { text: Attestation },
 }
 
@@ -113,15 +125,16 @@ impl FenceEvidence {
             node: node.to_owned(),
             proof,
             at: format!("{:.3}", jiff::Timestamp::now()),
-            // Without a clock it is already expired.
+            // If the clock cannot be read, the evidence is dated at boot, so that it errs towards
+            // having expired.
             obtained_ms: since_boot().unwrap_or_default(),
         }
     }
 
     /// Fences `node` and confirms that it is off.
     ///
-    /// Blocks while the fence agent runs. Its success alone is not enough: the node must then be
-    /// reported as off.
+    /// Blocks while the fence agent runs. The agent's success alone is not enough: the node must
+    /// then be reported as off.
     ///
     /// # Errors
     ///
@@ -154,12 +167,12 @@ impl FenceEvidence {
 
     /// Proves that `node` is already off. A node that is not reported as off is left alone.
     ///
-    /// One such report is no proof, because a broken program can exit with the same status. The
-    /// `off` action must succeed as well, and the state is read back.
+    /// A single report of "off" is no proof, because a broken program can exit with the same
+    /// status. The `off` action must succeed as well, and the state is read back.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Fence`] if it is not off, or the fence agent fails.
+    /// [`ErrorKind::Fence`] if the node is not off, or the fence agent fails.
     pub fn seen(fencer: &mut dyn Fencer, node: &str) -> Result<Self> {
         match fencer.status(node)? {
             Power::Off => Self::switch_off(fencer, node, Power::Off),
@@ -178,9 +191,9 @@ impl FenceEvidence {
         FenceEvidence::new(node, Proof::Attested { text })
     }
 
-    /// A copy for the thread that carries out the step. The type is not `Clone`, so that users
-    /// cannot copy evidence.
-    pub(crate) fn again(&self) -> Self {
+    /// Copies the evidence, with its age, for another thread or plan in this crate. The type is not
+    /// `Clone`, so that users of the crate cannot copy evidence.
+    pub(crate) fn duplicate(&self) -> Self {
         FenceEvidence {
             node: self.node.clone(),
             proof: self.proof.clone(),
@@ -189,14 +202,15 @@ impl FenceEvidence {
         }
     }
 
-    /// Whether it is older than [`FenceEvidence::VALID`]. Changes of the wall clock have no effect,
-    /// and time during which this host was suspended counts.
+    /// Whether the evidence is older than [`FenceEvidence::VALID`]. Changes of the wall clock have
+    /// no effect, and time during which this host was suspended counts.
     #[must_use]
     pub fn has_expired(&self) -> bool {
         self.has_expired_at(since_boot().unwrap_or(u64::MAX))
     }
 
-    /// The same for a given time in milliseconds since boot, including suspension.
+    /// Whether the evidence has expired at `now_ms`, in milliseconds since boot including
+    /// suspension.
     fn has_expired_at(&self, now_ms: u64) -> bool {
         Duration::from_millis(now_ms.saturating_sub(self.obtained_ms)) >= Self::VALID
     }
@@ -217,7 +231,7 @@ impl FenceEvidence {
         Ok(())
     }
 
-    /// Evidence of this age, for tests.
+    /// Makes the evidence older by `age`, for tests.
     #[cfg(test)]
     pub(crate) fn aged(mut self, age: Duration) -> Self {
         let age = u64::try_from(age.as_millis()).expect("a short time");
@@ -225,18 +239,19 @@ impl FenceEvidence {
         self
     }
 
-    /// The node it is about.
+    /// Returns the node that the evidence shows to be off.
     #[must_use]
     pub fn node(&self) -> &str {
         &self.node
     }
 
-    /// Whether the node was powered off to obtain it: it was on before, or its state was unknown.
+    /// Whether obtaining the evidence powered the node off: it was on before, or its state was
+    /// unknown.
     pub(crate) fn switched_off(&self) -> bool {
         matches!(&self.proof, Proof::Fenced { before, .. } if *before != Power::Off)
     }
 
-    /// Whether it is only an operator's attestation.
+    /// Whether the evidence is only an operator's attestation.
     #[must_use]
     pub fn is_attested(&self) -> bool {
         matches!(self.proof, Proof::Attested { .. })
@@ -258,7 +273,7 @@ impl fmt::Display for FenceEvidence {
 
 /// Reads and changes the power state of nodes.
 pub trait Fencer {
-    /// Asks for the power state. Changes nothing.
+    /// Reads the power state of `node`, and changes nothing.
     ///
     /// # Errors
     ///
@@ -272,7 +287,7 @@ pub trait Fencer {
     /// [`ErrorKind::Fence`] when the agent cannot be run or reports an error.
     fn off(&mut self, node: &str) -> Result<()>;
 
-    /// Its description for the journal.
+    /// Describes the fence device for the operation journal.
     fn describe(&self) -> String;
 }
 
@@ -315,7 +330,8 @@ mod tests {
         let text = Attestation::new("the test: it is off").unwrap();
         let mut evidence = FenceEvidence::attested("node1", text);
         evidence.obtained_ms = 5_000;
-        // One second of work, and two minutes of suspension, less one second.
+        // The evidence expires 120 s after it was obtained, by the clock that also counts
+        // suspension.
         assert!(!evidence.has_expired_at(5_000) && !evidence.has_expired_at(124_999));
         assert!(evidence.has_expired_at(125_000) && evidence.has_expired_at(u64::MAX));
     }

@@ -1,9 +1,16 @@
 //! Rules for the ownership of a store: who claims it, in which epoch, and what a node concludes
-//! from its observations.
+//! from its observations. They do no I/O, so the real node and the simulator share them.
 //!
-//! Pure: the real node and the simulated one call the same functions for their ledgers. Epochs only
-//! increase. A takeover always starts a new one, because the peer may have served since this node's
-//! last observation.
+//! An epoch never decreases, and a new owner claims an epoch above both the store's record and its
+//! own ledger. Epochs are the only order among owners, because clocks are never compared. If an
+//! epoch were reused, a former owner's record could pass for the newest.
+//!
+//! A takeover starts a new epoch even if both records name this node, because the peer may have
+//! served since this node last saw it. The only exception is the rerun of a takeover that has
+//! already written both records in this boot.
+//!
+//! The ledger notes that the replica is current only while DRBD shows that it has every
+//! acknowledged write. A later takeover trusts that note, and would otherwise serve old data.
 
 use crate::model::facts::Drbd;
 use crate::state::ledger::{Current, Ledger, OwnerRecord};
@@ -11,13 +18,14 @@ use crate::state::ledger::{Current, Ledger, OwnerRecord};
 /// A claim that a node is about to record, first in the store and then in its ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Claim {
-    /// The epoch.
+    /// The epoch in which the node will own the store.
     pub(crate) epoch: u64,
-    /// Both records already contain it, from an earlier run of the same operation.
-    pub(crate) already: bool,
+    /// The store and the ledger already contain this claim, from an earlier run in this boot.
+    pub(crate) is_recorded: bool,
 }
 
-/// The epoch in which `node` will own the store, given its ledger and the record in the store.
+/// Decides the epoch in which `node` will own the store, given its ledger and the record in the
+/// store.
 ///
 /// `boot_id` distinguishes a claim of this boot from one before a loss of power.
 pub(crate) fn claim(
@@ -27,27 +35,27 @@ pub(crate) fn claim(
     boot_id: &str,
     takeover: bool,
 ) -> Claim {
-    let in_store = store.map_or(0, |s| s.epoch);
-    let known = in_store.max(ledger.epoch);
-    let ours = store.is_some_and(|s| s.owner == node);
-    let already = ours
+    let store_epoch = store.map_or(0, |s| s.epoch);
+    let highest_epoch = store_epoch.max(ledger.epoch);
+    let store_names_node = store.is_some_and(|s| s.owner == node);
+    let is_recorded = store_names_node
         && ledger.owner.as_deref() == Some(node)
         && ledger.serving
-        && ledger.epoch == in_store
+        && ledger.epoch == store_epoch
         && ledger.claimed_in.as_deref() == Some(boot_id);
-    // The newest record names this node: the same ownership continues.
-    let goes_on =
-        ours && (ledger.epoch < in_store || ledger.owner.as_deref().is_none_or(|o| o == node));
-    let epoch = if already || (goes_on && !takeover) {
-        known
+    // If the newer of the two records names this node, the same ownership continues.
+    let ownership_continues = store_names_node
+        && (ledger.epoch < store_epoch || ledger.owner.as_deref().is_none_or(|o| o == node));
+    let epoch = if is_recorded || (ownership_continues && !takeover) {
+        highest_epoch
     } else {
-        known.saturating_add(1)
+        highest_epoch.saturating_add(1)
     };
-    Claim { epoch, already }
+    Claim { epoch, is_recorded }
 }
 
 /// Records in the ledger that `node` serves in `epoch`.
-pub(crate) fn claimed(ledger: &mut Ledger, node: &str, epoch: u64, boot_id: &str) {
+pub(crate) fn record_claim(ledger: &mut Ledger, node: &str, epoch: u64, boot_id: &str) {
     ledger.epoch = ledger.epoch.max(epoch);
     ledger.owner = Some(node.to_owned());
     ledger.serving = true;
@@ -57,32 +65,40 @@ pub(crate) fn claimed(ledger: &mut Ledger, node: &str, epoch: u64, boot_id: &str
 }
 
 /// Records that `peer` owns the store: it was handed over, or the peer was seen to serve.
-pub(crate) fn owned_by(ledger: &mut Ledger, peer: &str) {
+pub(crate) fn record_peer_owns(ledger: &mut Ledger, peer: &str) {
     if ledger.owner.as_deref() != Some(peer) {
-        // The peer claims an epoch above all that it knows, and it knows our records.
+        // The peer has claimed an epoch above all that it knows, which includes this node's last
+        // claim in the store.
         ledger.epoch = ledger.epoch.saturating_add(1);
         ledger.owner = Some(peer.to_owned());
         ledger.initializing = false;
     }
-    released(ledger);
+    record_release(ledger);
 }
 
-/// Records that this node is about to become Primary without its peer's consent: an earlier claim,
-/// even in this boot, was another ownership, and the peer may have served since.
-pub(crate) fn takes_over(ledger: &mut Ledger) {
+/// Records that this node is about to become Primary without its peer's consent. An earlier claim
+/// is forgotten, even from this boot: the peer may have served since, so the next claim must start
+/// a new epoch.
+pub(crate) fn record_takeover_start(ledger: &mut Ledger) {
     ledger.claimed_in = None;
 }
 
 /// Records that this node is no longer active.
-pub(crate) fn released(ledger: &mut Ledger) {
+pub(crate) fn record_release(ledger: &mut Ledger) {
     ledger.serving = false;
     ledger.claimed_in = None;
 }
 
-/// Records DRBD's current state: who serves, and whether the local data is up to date.
-pub(crate) fn seen(ledger: &mut Ledger, drbd: &Drbd, node: &str, boot_id: &str, at: &str) {
-    if let Some(serves) = drbd.primary_peer() {
-        owned_by(ledger, serves);
+/// Records what DRBD shows now: which node serves, and whether the local data is up to date.
+pub(crate) fn record_drbd_state(
+    ledger: &mut Ledger,
+    drbd: &Drbd,
+    node: &str,
+    boot_id: &str,
+    at: &str,
+) {
+    if let Some(primary_peer) = drbd.primary_peer() {
+        record_peer_owns(ledger, primary_peer);
     }
     let is_owner = ledger.owner.as_deref() == Some(node);
     ledger.unclaimed_generation &= !drbd.has_all_writes();
@@ -120,27 +136,32 @@ mod tests {
 
     #[test]
     fn the_largest_epoch_does_not_become_the_smallest() {
-        let mut mine = ledger(Some("node1"), u64::MAX, false);
-        assert_eq!(claim(&mine, None, "node1", "b", true).epoch, u64::MAX);
-        owned_by(&mut mine, "node2");
-        assert_eq!(mine.epoch, u64::MAX);
+        let mut own_ledger = ledger(Some("node1"), u64::MAX, false);
+        assert_eq!(claim(&own_ledger, None, "node1", "b", true).epoch, u64::MAX);
+        record_peer_owns(&mut own_ledger, "node2");
+        assert_eq!(own_ledger.epoch, u64::MAX);
     }
 
     #[test]
     fn a_takeover_always_moves_the_epoch() {
-        // The store and the ledger name this node, as before its loss; the peer has served since.
-        let mut mine = ledger(Some("node1"), 5, true);
-        mine.claimed_in = Some("an earlier boot".into());
+        // The store and the ledger name this node, as they did before it failed. The peer has
+        // served since.
+        let mut own_ledger = ledger(Some("node1"), 5, true);
+        own_ledger.claimed_in = Some("an earlier boot".into());
         let store = record("node1", 5);
-        let next = claim(&mine, Some(&store), "node1", "b", true);
-        assert_eq!((next.epoch, next.already), (6, false));
+        let next = claim(&own_ledger, Some(&store), "node1", "b", true);
+        assert_eq!((next.epoch, next.is_recorded), (6, false));
         // A start continues the same ownership.
-        assert_eq!(claim(&mine, Some(&store), "node1", "b", false).epoch, 5);
+        assert_eq!(
+            claim(&own_ledger, Some(&store), "node1", "b", false).epoch,
+            5
+        );
         // A rerun of a takeover that was interrupted after both records.
-        claimed(&mut mine, "node1", 6, "b");
-        let again = claim(&mine, Some(&record("node1", 6)), "node1", "b", true);
-        assert_eq!((again.epoch, again.already), (6, true));
-        // Interrupted between the two records.
+        record_claim(&mut own_ledger, "node1", 6, "b");
+        let again = claim(&own_ledger, Some(&record("node1", 6)), "node1", "b", true);
+        assert_eq!((again.epoch, again.is_recorded), (6, true));
+        // A takeover was interrupted after it wrote the store's record and before it wrote the
+        // ledger.
         let behind = ledger(Some("node2"), 5, false);
         assert_eq!(
             claim(&behind, Some(&record("node1", 6)), "node1", "b", true).epoch,
@@ -151,9 +172,9 @@ mod tests {
     #[test]
     fn a_claim_is_above_what_the_peer_was_given() {
         // The store still names this node, and its ledger knows that the peer has owned it since.
-        let mine = ledger(Some("node2"), 6, false);
+        let own_ledger = ledger(Some("node2"), 6, false);
         assert_eq!(
-            claim(&mine, Some(&record("node1", 5)), "node1", "b", false).epoch,
+            claim(&own_ledger, Some(&record("node1", 5)), "node1", "b", false).epoch,
             7
         );
         assert_eq!(
@@ -164,11 +185,15 @@ mod tests {
 
     #[test]
     fn seeing_the_peer_serve_moves_the_epoch_once() {
-        let mut mine = ledger(Some("node1"), 5, true);
-        owned_by(&mut mine, "node2");
-        owned_by(&mut mine, "node2");
+        let mut own_ledger = ledger(Some("node1"), 5, true);
+        record_peer_owns(&mut own_ledger, "node2");
+        record_peer_owns(&mut own_ledger, "node2");
         assert_eq!(
-            (mine.epoch, mine.owner.as_deref(), mine.serving),
+            (
+                own_ledger.epoch,
+                own_ledger.owner.as_deref(),
+                own_ledger.serving
+            ),
             (6, Some("node2"), false)
         );
     }
@@ -178,7 +203,7 @@ mod tests {
     #[test]
     fn epochs_only_grow() {
         let mut seed: u64 = 0x9e37_79b9_7f4a_7c15;
-        let mut below = |n: u64| {
+        let mut random_below = |n: u64| {
             seed ^= seed << 13;
             seed ^= seed >> 7;
             seed ^= seed << 17;
@@ -189,45 +214,51 @@ mod tests {
             let mut ledgers = [Ledger::default(), Ledger::default()];
             let mut stores: [Option<OwnerRecord>; 2] = [None, None];
             let mut boots = [0, 0];
-            // What each node last observed of its own store.
+            // Each round lets a random node take a random action.
             for _ in 0..12 {
-                let (who, connected) = (below(2) as usize, below(3) > 0);
+                let (actor, connected) = (random_below(2) as usize, random_below(3) > 0);
                 let before = [ledgers[0].epoch, ledgers[1].epoch];
-                let stored = stores[who].clone();
-                let boot = format!("{}", boots[who]);
-                match below(5) {
+                let stored = stores[actor].clone();
+                let boot = format!("{}", boots[actor]);
+                match random_below(5) {
                     step @ (0 | 1) => {
                         let takeover = step == 1;
-                        // Or the rerun of an interrupted one.
-                        let begins = takeover && below(2) == 0;
+                        // A takeover either begins anew or is the rerun of an interrupted takeover.
+                        let begins = takeover && random_below(2) == 0;
                         if begins {
-                            takes_over(&mut ledgers[who]);
+                            record_takeover_start(&mut ledgers[actor]);
                         }
                         let owner = stored.as_ref().map(|s| s.owner.clone());
-                        let next =
-                            claim(&ledgers[who], stored.as_ref(), NAMES[who], &boot, takeover);
+                        let next = claim(
+                            &ledgers[actor],
+                            stored.as_ref(),
+                            NAMES[actor],
+                            &boot,
+                            takeover,
+                        );
                         let old = stored.as_ref().map_or(0, |s| s.epoch);
-                        if owner.as_deref() != Some(NAMES[who])
+                        if owner.as_deref() != Some(NAMES[actor])
                             || begins
-                            || (takeover && !next.already)
+                            || (takeover && !next.is_recorded)
                         {
-                            assert!(next.epoch > old.max(ledgers[who].epoch));
+                            assert!(next.epoch > old.max(ledgers[actor].epoch));
                         } else {
-                            assert!(next.epoch >= old.max(ledgers[who].epoch));
+                            assert!(next.epoch >= old.max(ledgers[actor].epoch));
                         }
-                        let new = Some(record(NAMES[who], next.epoch));
+                        let new = Some(record(NAMES[actor], next.epoch));
                         if connected {
-                            stores[1 - who].clone_from(&new);
+                            stores[1 - actor].clone_from(&new);
                         }
-                        stores[who] = new;
-                        // Sometimes interrupted between the two records.
-                        if below(4) > 0 {
-                            claimed(&mut ledgers[who], NAMES[who], next.epoch, &boot);
+                        stores[actor] = new;
+                        // One claim in four is interrupted after the store's record, before the
+                        // ledger.
+                        if random_below(4) > 0 {
+                            record_claim(&mut ledgers[actor], NAMES[actor], next.epoch, &boot);
                         }
                     }
-                    2 => owned_by(&mut ledgers[who], NAMES[1 - who]),
-                    3 => released(&mut ledgers[who]),
-                    _ => boots[who] += 1,
+                    2 => record_peer_owns(&mut ledgers[actor], NAMES[1 - actor]),
+                    3 => record_release(&mut ledgers[actor]),
+                    _ => boots[actor] += 1,
                 }
                 for (ledger, before) in ledgers.iter().zip(before) {
                     assert!(ledger.epoch >= before);

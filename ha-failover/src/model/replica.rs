@@ -1,7 +1,21 @@
-//! The state of a node's replica. The planner, `status`, the agent and Pacemaker's resource agent all ask here.
+//! Decides whether a node's replica has every acknowledged write. The planner, `status`, the agent
+//! and Pacemaker's resource agent all use this one decision, so that they cannot disagree.
 //!
-//! [`Facts::replica`] derives it from DRBD's state, its metadata and this node's records. `state::guards` has the
-//! transitions of the records that keep DRBD from overwriting the only copy of something.
+//! [`Facts::replica`] derives the state from DRBD's state, its metadata and this node's records,
+//! without I/O. `state::guards` has the transitions of the records that keep DRBD from overwriting
+//! the only copy of some data.
+//!
+//! A takeover serves a replica that is [`Standing::Current`] or [`Standing::Ahead`] without the
+//! operator's consent, so either standing, given wrongly, loses acknowledged writes. Every sign
+//! that the replica is behind or has diverged therefore takes precedence over both, and missing
+//! evidence gives [`Standing::Unknown`].
+//!
+//! `Current` needs two things. A proof must date from this boot, because the peer may have
+//! continued alone while this node was down. And DRBD's settings must suspend the peer's writes
+//! when it loses this node, because otherwise the proof is obsolete as soon as the link fails.
+//!
+//! `Ahead` is possible only with exactly two replicas and no quorum. In any other cluster the
+//! remaining nodes can continue without an operator, so this node's lead may have been overtaken.
 
 #[cfg(test)]
 mod exploration;
@@ -13,11 +27,13 @@ pub use crate::state::damage::{Damage, DamageReason};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Replica<'a> {
-    /// Whether it has the acknowledged writes.
+    /// Whether the replica has the acknowledged writes.
     pub standing: Standing<'a>,
-    /// What shows that it had all of them at some time in this boot. It may have fallen behind since.
+    /// What shows that the replica had every acknowledged write at some time in this boot. It may
+    /// have fallen behind since.
     pub proof: Option<Proof<'a>>,
-    /// The verdict that some of its blocks may be bad where the peer's are good. A replica of any standing can have one.
+    /// The verdict that some blocks may be bad here and good on the peer. A replica of any standing
+    /// can have this verdict.
     pub damage: Option<&'a Damage>,
 }
 
@@ -25,18 +41,19 @@ pub struct Replica<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Standing<'a> {
-    /// It has all of them.
+    /// The replica has every acknowledged write.
     Current,
-    /// It has continued without its peer, which cannot have taken over unless an operator accepted the loss.
+    /// The replica has continued without its peer. The peer cannot have taken over, unless an
+    /// operator accepted the loss of data.
     Ahead {
         /// The epoch of this node's ledger.
         epoch: u64,
     },
     /// Both replicas have writes that the other lacks.
     Diverged,
-    /// It lacks some.
+    /// The replica lacks acknowledged writes.
     Behind(Behind<'a>),
-    /// Nothing shows whether it lacks some.
+    /// Nothing shows whether the replica lacks acknowledged writes.
     Unknown(Doubt),
 }
 
@@ -44,9 +61,10 @@ pub enum Standing<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Behind<'a> {
-    /// This record of the agent, of Pacemaker or of the ledger.
+    /// The agent, Pacemaker or the ledger has recorded that the replica is behind. The text names
+    /// the record.
     Recorded(&'a str),
-    /// DRBD calls its disk Outdated or Inconsistent.
+    /// DRBD calls the local disk Outdated or Inconsistent.
     Disk,
 }
 
@@ -56,11 +74,11 @@ pub enum Behind<'a> {
 pub enum Doubt {
     /// The agent may have let the peer continue alone, and its record has not been read here.
     RecordUnseen,
-    /// The source of the last resync may have missed its end, and continued alone.
+    /// The source of the last resync may have missed the end of that resync, and continued alone.
     ResyncUnconfirmed,
-    /// It has not been seen to be current in this boot.
+    /// The replica has not been seen to be current in this boot.
     NotSeen,
-    /// It was current, but DRBD's settings let the peer acknowledge writes without it.
+    /// The replica was current, but DRBD's settings let the peer acknowledge writes without it.
     Unfenced,
 }
 
@@ -68,40 +86,49 @@ pub enum Doubt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Proof<'a> {
-    /// DRBD shows it now.
+    /// DRBD shows now that the replica is current.
     Connected,
     /// DRBD's handler reported the end of a resync at this time.
     Resynced(&'a str),
-    /// A command saw it at this time.
+    /// A command saw at this time that the replica was current.
     Seen(&'a str),
-    /// It has received replicated writes.
+    /// The replica has received replicated writes from the active node.
     ReceivedWrites,
 }
 
 /// The facts on which a standing depends.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Observed<'a> {
+pub(crate) struct StandingInputs<'a> {
     /// The worst state among the local disks.
     pub(crate) disk: Disk,
     pub(crate) epoch: u64,
+    /// The record, if any, which says that this replica lacks acknowledged writes.
     pub(crate) outdated_by: Option<&'a str>,
+    /// The agent's record in etcd has not been read on this node.
     pub(crate) record_unseen: bool,
+    /// The source of the last resync to this node has not confirmed its end.
     pub(crate) resync_unconfirmed: bool,
     pub(crate) split_brain: bool,
     /// This node is the recorded owner, and has begun a generation that its only peer lacks.
     pub(crate) served_alone: bool,
-    /// A handshake of this boot has outdated the peer, and this node has then refused to be its source.
+    /// A DRBD handshake in this boot has outdated the peer, and this node has then refused to be
+    /// the source of the resync.
     pub(crate) refused_as_source: bool,
+    /// A [`Proof`] shows that this replica was current at some time in this boot.
     pub(crate) was_current: bool,
-    /// A Primary that loses this node acknowledges nothing more until it is fenced or outdated.
-    pub(crate) peer_waits: bool,
+    /// A Primary that loses this node acknowledges no more writes until this node is fenced or
+    /// outdated.
+    pub(crate) peer_waits_for_fencing: bool,
 }
 
-impl<'a> Observed<'a> {
-    /// The first row that applies decides.
+impl<'a> StandingInputs<'a> {
+    /// Derives the standing. The first arm that applies decides, so the reasons against a takeover
+    /// must stay above `Ahead` and `Current`.
     pub(crate) fn standing(&self) -> Standing<'a> {
-        // Where the peer does not wait, every takeover is a declared one, so the peer's would be no exception.
-        let leads = (self.served_alone && self.peer_waits) || self.refused_as_source;
+        // Having served alone proves a lead only if the peer waits for fencing. Otherwise every
+        // takeover needs `--declare-data-current`, so a declared takeover by the peer would be
+        // routine and cannot be ruled out.
+        let is_ahead = (self.served_alone && self.peer_waits_for_fencing) || self.refused_as_source;
         match self.outdated_by {
             Some(record) => Standing::Behind(Behind::Recorded(record)),
             _ if self.record_unseen => Standing::Unknown(Doubt::RecordUnseen),
@@ -110,22 +137,23 @@ impl<'a> Observed<'a> {
             _ if matches!(self.disk, Disk::Inconsistent | Disk::Outdated) => {
                 Standing::Behind(Behind::Disk)
             }
-            _ if leads && self.disk >= Disk::Consistent => Standing::Ahead { epoch: self.epoch },
+            _ if is_ahead && self.disk >= Disk::Consistent => Standing::Ahead { epoch: self.epoch },
             _ if !self.was_current => Standing::Unknown(Doubt::NotSeen),
-            _ if !self.peer_waits => Standing::Unknown(Doubt::Unfenced),
+            _ if !self.peer_waits_for_fencing => Standing::Unknown(Doubt::Unfenced),
             _ => Standing::Current,
         }
     }
 }
 
 impl Replica<'_> {
-    /// Whether it has continued without its peer.
+    /// Whether the replica has continued without its peer.
     #[must_use]
     pub fn is_ahead(&self) -> bool {
         matches!(self.standing, Standing::Ahead { .. })
     }
 
-    /// Whether the agent, Pacemaker or the ledger has recorded that it lacks acknowledged writes.
+    /// Whether the agent, Pacemaker or the ledger has recorded that the replica lacks acknowledged
+    /// writes.
     #[must_use]
     pub fn is_recorded_behind(&self) -> bool {
         matches!(self.standing, Standing::Behind(Behind::Recorded(_)))
@@ -138,25 +166,27 @@ impl Facts {
     #[must_use]
     pub fn replica(&self) -> Replica<'_> {
         let drbd = self.drbd.as_ref();
-        let holds = |test: fn(&Drbd) -> bool| drbd.is_some_and(test);
+        let drbd_shows = |test: fn(&Drbd) -> bool| drbd.is_some_and(test);
         let disks = drbd.iter().flat_map(|drbd| drbd.volumes.values());
-        let proof = (holds(Drbd::is_current).then_some(Proof::Connected)).or(self.lasting_proof());
-        // With a third replica or a quorum, the others can continue without any operator.
+        let proof =
+            (drbd_shows(Drbd::is_current).then_some(Proof::Connected)).or(self.lasting_proof());
+        // Only one of a pair can be ahead: with a third replica or a quorum, the other nodes can
+        // continue without any operator.
         let is_pair_apart =
-            holds(|d| d.copies().count() == 1 && d.quorum.is_none() && !d.connected());
+            drbd_shows(|d| d.copies().count() == 1 && d.quorum.is_none() && !d.connected());
         let is_owner =
             self.ledger.owner.as_ref() == Some(&self.node) && !self.ledger.unclaimed_generation;
-        let observed = Observed {
+        let observed = StandingInputs {
             disk: disks.map(|v| v.disk).min().unwrap_or(Disk::Diskless),
             epoch: self.ledger.epoch,
             outdated_by: self.outdated.as_deref(),
             record_unseen: self.record_unseen,
             resync_unconfirmed: self.resync_unconfirmed,
             split_brain: self.split_brain.is_some(),
-            served_alone: is_pair_apart && is_owner && holds(Drbd::has_own_generation),
+            served_alone: is_pair_apart && is_owner && drbd_shows(Drbd::has_own_generation),
             refused_as_source: is_pair_apart && self.refused_as_source,
             was_current: proof.is_some(),
-            peer_waits: holds(|d| d.freezes() && d.protocol != Some(Protocol::A)),
+            peer_waits_for_fencing: drbd_shows(|d| d.freezes() && d.protocol != Some(Protocol::A)),
         };
         Replica {
             standing: observed.standing(),
@@ -165,7 +195,8 @@ impl Facts {
         }
     }
 
-    /// The newest proof that outlasts the loss of the peer.
+    /// Returns the newest proof that the replica was current in this boot, among the proofs that
+    /// remain after the connection to the peer is lost.
     pub(crate) fn lasting_proof(&self) -> Option<Proof<'_>> {
         let seen = self.ledger.current.as_ref();
         let seen = seen.filter(|_| self.ledger.was_current_in(&self.boot_id));
@@ -180,21 +211,23 @@ impl Facts {
 }
 
 impl Drbd {
-    /// Whether the local disks have every acknowledged write now: they match the peers', or they are a Primary's.
+    /// Whether the local disks have every acknowledged write now: they match the peers' disks, or
+    /// they are UpToDate on a Primary.
     #[doc(hidden)]
     #[must_use]
     pub fn has_newest_data(&self) -> bool {
         self.has_all_writes() || (self.role == Role::Primary && self.all_disks(Disk::UpToDate))
     }
 
-    /// Whether this node has begun a generation that no peer is known to have. DRBD keeps that in its metadata, as a
-    /// bitmap UUID, until this node has seen the end of a resync.
+    /// Whether this node has begun a data generation that no peer is known to have. DRBD keeps that
+    /// fact in its metadata, as a bitmap UUID, until this node has seen the end of a resync.
     pub(crate) fn has_own_generation(&self) -> bool {
         let lacks_it = |peer: &PeerFacts| peer.volumes.values().any(|v| v.lacks_generation);
         self.copies().next().is_some() && self.copies().all(|(_, peer)| lacks_it(peer))
     }
 
-    /// What the resyncs from this node still have to send; `None` if there is none.
+    /// Returns how many KiB the resyncs from this node still have to send, or `None` if no such
+    /// resync is running.
     pub(crate) fn unsent_kib(&self) -> Option<u64> {
         let volumes = self.copies().flat_map(|(_, peer)| peer.volumes.values());
         let sending = volumes.filter(|v| v.replication == Replication::SyncSource && !v.has_all());
@@ -203,7 +236,8 @@ impl Drbd {
             .reduce(u64::saturating_add)
     }
 
-    /// Whether a resync could overwrite writes that no other replica has. All of those are disconnected then.
+    /// Whether this replica has writes that no other replica has, which a resync to this node would
+    /// destroy. That requires all other replicas to be disconnected.
     pub(crate) fn has_unreplicated_writes(&self) -> bool {
         let lacks_writes = |peer: &PeerFacts| {
             let mut volumes = peer.volumes.values();
@@ -216,7 +250,7 @@ impl Drbd {
 }
 
 impl PeerFacts {
-    /// Whether it is connected, and DRBD calls all its disks UpToDate.
+    /// Whether the peer is connected, and DRBD calls all its disks UpToDate.
     #[must_use]
     pub fn is_up_to_date(&self) -> bool {
         self.connected() && self.all_disks(Disk::UpToDate)

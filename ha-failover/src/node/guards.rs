@@ -46,9 +46,9 @@ pub fn on_event(
     if (event == "out-of-sync" || event == "before-resync-source")
         && let Some(files) = GuardFiles::of_abandoned_segment(object)
         && (event == "out-of-sync" || has_found())
-        && let Err(e) = files.suspect_segment()
+        && let Err(e) = files.record_segment_verdict()
     {
-        log(&format!("{}: {e}", files.state.display()));
+        log(&format!("{}: {e}", files.state_dir.display()));
     }
     let files = || GuardFiles::linked_from(object).map(|it| GuardFiles { peer, ..it });
     let evidence = match event {
@@ -63,7 +63,7 @@ pub fn on_event(
     let files = files()?;
     let (transition, stored) = files.apply(evidence);
     if let Err(e) = stored {
-        log(&format!("{}: {e}", files.state.display()));
+        log(&format!("{}: {e}", files.state_dir.display()));
     }
     if !transition.refuses {
         return None;
@@ -73,9 +73,9 @@ pub fn on_event(
     }
     // This only notes the veto for the `fence-peer` call that follows.
     let _ = damage::veto(&runtime::resolve(damage::DIR), object, peer);
-    let verdict = Damage::read(&files.state.join(damage::FILE));
+    let verdict = Damage::read(&files.state_dir.join(damage::FILE));
     Some(Veto::Damaged {
-        resource: files.resource(),
+        resource: files.resource_name(),
         needs_scrub: verdict.is_some_and(|it| it.awaits_scrub()),
     })
 }
@@ -86,8 +86,11 @@ impl Node {
         let mut minors = self.running_minors();
         minors.extend(self.conf.facts.volumes.values().map(|volume| volume.minor));
         GuardFiles {
-            state: self.state.path().to_owned(),
-            objects: crate::state::resync_markers::objects(&self.resource.name, minors.into_iter()),
+            state_dir: self.state.path().to_owned(),
+            drbd_names: crate::state::resync_markers::objects(
+                &self.resource.name,
+                minors.into_iter(),
+            ),
             peer: None,
         }
     }
@@ -97,7 +100,7 @@ impl Node {
         self.tidy(|| store(&files))?.map_err(|e| {
             failed(format!(
                 "cannot update the records in {} that protect the replicas from a wrong resync: {e}",
-                files.state.display()
+                files.state_dir.display()
             ))
             .remedy("check that this directory and /run are writable")
         })
@@ -105,7 +108,7 @@ impl Node {
 
     /// When a split brain was recorded, if it has not been resolved.
     pub(super) fn diverged(&self) -> Option<String> {
-        let when = self.guard_files().diverged()?;
+        let when = self.guard_files().diverged_at()?;
         Some(format!("recorded at {when}"))
     }
 
@@ -123,7 +126,7 @@ impl Node {
 
     /// Lets DRBD's helper find the records, which it cannot after a boot.
     pub(super) fn publish_guards(&self) -> Performed<()> {
-        self.stored(GuardFiles::publish)
+        self.stored(GuardFiles::publish_links)
     }
 
     /// Records that this replica is ahead, if DRBD's metadata shows that.
@@ -176,7 +179,7 @@ impl Node {
         };
         let seen = self.observed()?;
         if seen.differs_here().is_some() {
-            return self.stored(|_| files.suspect_segment());
+            return self.stored(|_| files.record_segment_verdict());
         }
         if seen.has_all_writes() {
             files.end_segment();

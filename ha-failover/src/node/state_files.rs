@@ -59,7 +59,7 @@ impl Node {
         let before = ledger.clone();
         self.note_backing(facts, &mut ledger);
         self.resource.has(&self.name)?;
-        ownership::seen(&mut ledger, drbd, &self.name, &self.boot_id, &self.wall());
+        ownership::record_drbd_state(&mut ledger, drbd, &self.name, &self.boot_id, &self.wall());
         if facts.received_writes
             && drbd.all_disks(Disk::UpToDate)
             && let Some(received) = &mut ledger.received

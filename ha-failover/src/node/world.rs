@@ -40,7 +40,7 @@ impl World for Node {
         if marked.is_some() {
             self.point("marked");
         }
-        let again = evidence.iter().map(FenceEvidence::again);
+        let again = evidence.iter().map(FenceEvidence::duplicate);
         let (task, evidence) = (action.clone(), again.collect::<Vec<_>>());
         let result = self.run_timed(&action.to_string(), Limit::of_step(deadline), move |node| {
             node.act(&task, &evidence, deadline)
@@ -125,7 +125,7 @@ impl Node {
         &self,
         evidence: &[FenceEvidence],
         deadline: Duration,
-    ) -> std::result::Result<marker::Held, Failure> {
+    ) -> std::result::Result<marker::MarkerLock, Failure> {
         let dir = &runtime::resolve(FENCED_DIR);
         let failed = |why: String| {
             Failure::new(

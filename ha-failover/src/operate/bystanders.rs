@@ -90,7 +90,7 @@ impl<'a> Bystanders<'a> {
         reporter.guard.over(&reporter.task);
         let sink = reporter.sink;
         let reports = in_parallel(self.stores.iter().map(|store| {
-            let evidence = evidence.iter().map(FenceEvidence::again).collect();
+            let evidence = evidence.iter().map(FenceEvidence::duplicate).collect();
             let work = move || {
                 let mut reporter = Reporter::new(cluster, &store.name, sink).per_resource();
                 let result = resume(cluster, request, evidence, active, &mut reporter);

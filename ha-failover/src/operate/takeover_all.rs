@@ -263,7 +263,7 @@ fn fence_and_take_over(
         Some(PATIENCE),
         parts.into_iter().map(|part| {
             let name = part.node.resource().name.clone();
-            let off = off.iter().map(FenceEvidence::again).collect();
+            let off = off.iter().map(FenceEvidence::duplicate).collect();
             (name, move || take_over(cluster, part, lost, request, off))
         }),
     ));

@@ -1,14 +1,14 @@
 //! Plans `adopt`, which takes over the management of what other tools run, and
 //! its reverse. Nothing is stopped or started.
 
-use super::{Planner, QUICK};
+use super::{Planner, QUICK_STEP_DEADLINE};
 use crate::base::finding::{Code, Finding, Severity};
 use crate::base::remedy::{Subcommand as Run, advice};
 use crate::model::action::Action;
 use crate::model::facts::{ContainerFacts, ContainerState, Role};
 use crate::model::request::Request;
 
-/// The program that the kernel calls with drbd-utils.
+/// The usermode helper of drbd-utils, which `hand-back` restores if the ledger records no other.
 const DRBDADM: &str = "/sbin/drbdadm";
 
 fn is_stopped(container: &ContainerFacts) -> bool {
@@ -16,10 +16,10 @@ fn is_stopped(container: &ContainerFacts) -> bool {
 }
 
 impl Planner<'_> {
-    /// Whether this tool manages the resource at all; `false`, with a finding,
-    /// after it was handed back.
-    pub(super) fn managed(&mut self, request: &Request) -> bool {
-        let name = self.name();
+    /// Returns whether this program may act on the resource. After `hand-back`, every request
+    /// except `adopt` and `hand-back` gets an error.
+    pub(super) fn check_is_managed(&mut self, request: &Request) -> bool {
+        let name = self.resource_name();
         if !self.facts.ledger.handed_back || matches!(request, Request::Adopt | Request::HandBack) {
             return true;
         }
@@ -34,7 +34,7 @@ impl Planner<'_> {
 
     pub(super) fn adopt(&mut self) {
         let facts = self.facts;
-        let name = self.name();
+        let name = self.resource_name();
         for manager in &facts.managers {
             let at = match manager.line {
                 0 => String::new(),
@@ -71,35 +71,39 @@ impl Planner<'_> {
                 format!("`drbdadm adjust {name}`, or correct drbd.conf"),
             );
         }
-        self.connected(drbd);
-        let ours = facts.ledger.owner.as_deref() == Some(&facts.node) && facts.ledger.serving;
-        let serves = drbd.primary_peer();
-        let theirs =
-            serves.is_some() && facts.ledger.owner.as_deref() == serves && !facts.ledger.serving;
-        let adopted = self.other_helper().is_none() && !facts.ledger.handed_back;
-        match (drbd.role, serves) {
+        self.check_all_connected(drbd);
+        let recorded_active_here =
+            facts.ledger.owner.as_deref() == Some(&facts.node) && facts.ledger.serving;
+        let primary_peer = drbd.primary_peer();
+        let recorded_active_on_peer = primary_peer.is_some()
+            && facts.ledger.owner.as_deref() == primary_peer
+            && !facts.ledger.serving;
+        let adopted = self.foreign_usermode_helper().is_none() && !facts.ledger.handed_back;
+        match (drbd.role, primary_peer) {
             (Role::Primary, Some(peer)) => self.error(
                 Code::PeerPrimary,
                 &name,
                 format!("this node and {peer} are both Primary"),
                 "make one of them Secondary first: a Btrfs cannot be mounted twice",
             ),
-            (Role::Primary, _) if ours && adopted => self.nothing_to_adopt("this node is active"),
-            (Role::Primary, _) => {
-                self.running_store();
-                self.switch();
-                self.step(Action::VerifyStore, QUICK);
-                self.keep_container_states();
-                self.step(Action::Claim { takeover: false }, QUICK);
-                self.step(Action::RecordSeen, QUICK);
+            (Role::Primary, _) if recorded_active_here && adopted => {
+                self.warn_already_adopted("this node is active")
             }
-            (_, Some(peer)) if theirs && adopted => {
-                self.nothing_to_adopt(&format!("{peer} is active"));
+            (Role::Primary, _) => {
+                self.check_running_store();
+                self.record_adoption_and_set_helper();
+                self.add_step(Action::VerifyStore, QUICK_STEP_DEADLINE);
+                self.keep_container_states();
+                self.add_step(Action::Claim { takeover: false }, QUICK_STEP_DEADLINE);
+                self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
+            }
+            (_, Some(peer)) if recorded_active_on_peer && adopted => {
+                self.warn_already_adopted(&format!("{peer} is active"));
             }
             (_, Some(peer)) => {
-                self.switch();
+                self.record_adoption_and_set_helper();
                 let node = peer.to_owned();
-                self.step(Action::RecordPeerOwns { node }, QUICK);
+                self.add_step(Action::RecordPeerOwns { node }, QUICK_STEP_DEADLINE);
             }
             _ if drbd.connected() => self.error(
                 Code::NobodyServes,
@@ -114,8 +118,8 @@ impl Planner<'_> {
         }
     }
 
-    fn nothing_to_adopt(&mut self, why: &str) {
-        let name = self.name();
+    fn warn_already_adopted(&mut self, why: &str) {
+        let name = self.resource_name();
         self.warn(
             Code::NothingToDo,
             &name,
@@ -124,12 +128,12 @@ impl Planner<'_> {
         );
     }
 
-    /// The mounted store and the running containers must match the placement.
-    fn running_store(&mut self) {
+    /// Checks that the mounted store and the running containers match the placement.
+    fn check_running_store(&mut self) {
         let facts = self.facts;
         let point = self.resource.mount.display().to_string();
         if facts.mount.store.is_none() {
-            let device = self.device().display().to_string();
+            let device = self.store_device().display().to_string();
             self.error(
                 Code::StoreNotMounted,
                 point,
@@ -137,10 +141,10 @@ impl Planner<'_> {
                 "mount it there, or correct `mount` in the placement",
             );
         }
-        let before = self.findings.len();
-        self.holders();
-        for finding in &mut self.findings[before..] {
-            // It prevents a handover, but not this.
+        let first_new_finding = self.findings.len();
+        self.check_store_holders();
+        for finding in &mut self.findings[first_new_finding..] {
+            // A holder of the store prevents a later switchover, but not the adoption.
             finding.severity = Severity::Warning;
             finding.replace_remedy("a switchover will be refused until this is resolved");
         }
@@ -156,48 +160,50 @@ impl Planner<'_> {
                 "it is not running, so it is kept stopped, also after a switchover or failover",
                 advice!(
                     "if it should run, use {}",
-                    self.here(Run::StartContainer).with(name)
+                    self.remedy_here(Run::StartContainer).with(name)
                 ),
             );
         }
     }
 
-    /// Records which containers run now and which do not.
+    /// Adds steps that mark each stopped container as kept stopped, and unmark each running
+    /// container.
     fn keep_container_states(&mut self) {
         let facts = self.facts;
         for (name, container) in &facts.containers {
             let name = name.clone();
             if is_stopped(container) && !container.kept_stopped {
-                self.step(Action::KeepStopped { name }, QUICK);
+                self.add_step(Action::KeepStopped { name }, QUICK_STEP_DEADLINE);
             } else if container.running() && container.kept_stopped {
-                self.step(Action::AllowStart { name }, QUICK);
+                self.add_step(Action::AllowStart { name }, QUICK_STEP_DEADLINE);
             }
         }
     }
 
-    /// The previous handler program is recorded before the kernel gets another
-    /// one.
-    fn switch(&mut self) {
-        let before = self.other_helper();
-        let helper_before = before
+    /// Adds the steps that record the adoption and install the wanted usermode helper. The previous
+    /// helper is recorded first, so that `hand-back` can restore it even after a crash between
+    /// them.
+    fn record_adoption_and_set_helper(&mut self) {
+        let previous_helper = self.foreign_usermode_helper();
+        let helper_before = previous_helper
             .clone()
             .or_else(|| self.facts.ledger.helper_before.clone());
-        self.step(Action::RecordAdopted { helper_before }, QUICK);
-        if before.is_some() {
+        self.add_step(Action::RecordAdopted { helper_before }, QUICK_STEP_DEADLINE);
+        if previous_helper.is_some() {
             let helper = self.facts.module.wanted_helper.clone();
-            self.step(Action::SetHelper { helper }, QUICK);
+            self.add_step(Action::SetHelper { helper }, QUICK_STEP_DEADLINE);
         }
     }
 
     pub(super) fn hand_back(&mut self) {
         let facts = self.facts;
-        let name = self.name();
+        let name = self.resource_name();
         let ledger = &facts.ledger;
-        let own_helper = facts.module.loaded && self.other_helper().is_none();
+        let own_helper = facts.module.loaded && self.foreign_usermode_helper().is_none();
         if own_helper && facts.also_ours.is_empty() {
-            let before = ledger.helper_before.clone();
-            let helper = before.unwrap_or_else(|| DRBDADM.into()).into();
-            self.step(Action::SetHelper { helper }, QUICK);
+            let previous_helper = ledger.helper_before.clone();
+            let helper = previous_helper.unwrap_or_else(|| DRBDADM.into()).into();
+            self.add_step(Action::SetHelper { helper }, QUICK_STEP_DEADLINE);
         } else if own_helper && !ledger.handed_back {
             self.warn(
                 Code::OtherResources,
@@ -210,7 +216,7 @@ impl Planner<'_> {
             );
         }
         if !ledger.handed_back {
-            self.step(Action::RecordHandedBack, QUICK);
+            self.add_step(Action::RecordHandedBack, QUICK_STEP_DEADLINE);
         } else if self.steps.is_empty() {
             self.warn(
                 Code::NothingToDo,

@@ -4,8 +4,10 @@ use super::Planner;
 use crate::base::finding::{Code, Finding};
 
 impl Planner<'_> {
-    pub(super) fn objections(&self) -> Vec<Finding> {
-        let (answers, name) = (&self.facts.answers, self.name());
+    /// Returns the errors that follow from the answers. They are reported only if no other finding
+    /// refuses the request.
+    pub(super) fn errors_from_answers(&self) -> Vec<Finding> {
+        let (answers, name) = (&self.facts.answers, self.resource_name());
         let mut findings = Vec::new();
         if let Some(peer) = &answers.attested_but_primary
             && !self.evidence.is_empty()

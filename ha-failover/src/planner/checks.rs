@@ -13,10 +13,11 @@ use crate::model::request::Request;
 use crate::placement::differences;
 
 impl Planner<'_> {
-    /// The conditions for every request; `false` if further checks make no sense.
+    /// Checks the conditions that every request has. Returns `false` if further checks make no
+    /// sense.
     pub(super) fn check_preconditions(&mut self, request: &Request) -> bool {
         let facts = self.facts;
-        let name = self.name();
+        let name = self.resource_name();
         if let Err(e) = self.resource.has(&facts.node) {
             self.error(
                 Code::NodeNotInPlacement,
@@ -53,34 +54,35 @@ impl Planner<'_> {
                  containers are running; the line is kept",
             );
         }
-        self.unseen(request);
-        self.maintenance(request);
-        let before = self.findings.len();
-        self.report(readiness::drbd_conf(
+        self.check_unreadable(request);
+        self.check_maintenance(request);
+        let conf_findings_start = self.findings.len();
+        self.add_findings(readiness::drbd_conf(
             &facts.conf,
             self.resource,
             &facts.node,
         ));
-        self.report(facts.small_metadata());
-        let leaves = matches!(
+        self.add_findings(facts.small_metadata());
+        let stops_serving = matches!(
             request,
             Request::Stop
                 | Request::StopFailingWrites { .. }
                 | Request::Down
                 | Request::Release { .. }
         );
-        let addresses_from = self.findings.len();
-        self.report(readiness::addresses(
+        let address_findings_start = self.findings.len();
+        self.add_findings(readiness::addresses(
             &facts.conf,
             self.resource,
             &facts.node,
         ));
-        // Configuration errors never prevent a stop, which relies on the kernel's state.
-        // A restart leaves DRBD alone. A wrong address does not prevent a takeover either.
+        // Configuration errors never prevent a stop, which relies on the kernel's state, nor a
+        // container's restart, which leaves DRBD alone. A wrong address does not prevent a
+        // takeover.
         let warnings_from = match request {
-            Request::Restart { .. } => before,
-            _ if leaves => before,
-            Request::Takeover(_) => addresses_from,
+            Request::Restart { .. } => conf_findings_start,
+            _ if stops_serving => conf_findings_start,
+            Request::Takeover(_) => address_findings_start,
             _ => self.findings.len(),
         };
         for finding in &mut self.findings[warnings_from..] {
@@ -89,8 +91,9 @@ impl Planner<'_> {
         true
     }
 
-    /// A node in maintenance must not start to serve. What runs there continues.
-    fn maintenance(&mut self, request: &Request) {
+    /// Refuses a request that would make a node in maintenance active. A node that is already
+    /// Primary continues, and the rollback of a switchover is allowed.
+    fn check_maintenance(&mut self, request: &Request) {
         let rolls_back = matches!(
             request,
             Request::Handover {
@@ -98,8 +101,8 @@ impl Planner<'_> {
                 ..
             }
         );
-        let begins = request.begins_to_serve() && !self.is_primary() && !rolls_back;
-        let Some(maintenance) = self.facts.maintenance.as_ref().filter(|_| begins) else {
+        let becomes_active = request.begins_to_serve() && !self.is_primary() && !rolls_back;
+        let Some(maintenance) = self.facts.maintenance.as_ref().filter(|_| becomes_active) else {
             return;
         };
         let node = self.facts.node.clone();
@@ -117,9 +120,10 @@ impl Planner<'_> {
         );
     }
 
-    /// Something that could not be examined prevents requests that need it, but never stopping.
-    fn unseen(&mut self, request: &Request) {
-        let snapshots = matches!(
+    /// Reports each file or fact that could not be read. It is an error if the request depends on
+    /// it, and otherwise a warning. It never prevents a stop.
+    fn check_unreadable(&mut self, request: &Request) {
+        let needs_snapshots = matches!(
             request,
             Request::Snapshot { .. }
                 | Request::RestoreSnapshot { .. }
@@ -131,9 +135,10 @@ impl Planner<'_> {
             let matters = match (request, unseen.kind) {
                 (Request::Stop | Request::StopFailingWrites { .. } | Request::Down, _) => false,
                 (_, UnseenKind::OwnerRecord) if unseen.damaged => false,
-                // The peer could not claim the store.
+                // Without a readable owner record, the target of a release could not claim the
+                // store.
                 (Request::Release { .. }, kind) => kind == UnseenKind::OwnerRecord,
-                (_, UnseenKind::Snapshots) => snapshots,
+                (_, UnseenKind::Snapshots) => needs_snapshots,
                 _ => true,
             };
             let cost = match unseen.kind {
@@ -161,7 +166,7 @@ impl Planner<'_> {
                 Some(remedy) if !unseen.damaged => format!("{remedy}; {aside}"),
                 _ => aside.to_owned(),
             };
-            let (subject, evidence) = (self.name(), format!("{}{cost}", unseen.why));
+            let (subject, evidence) = (self.resource_name(), format!("{}{cost}", unseen.why));
             if matters {
                 self.error(Code::CannotBeRead, subject, evidence, remedy);
             } else {
@@ -170,13 +175,15 @@ impl Planner<'_> {
         }
     }
 
+    /// Refuses the request if the digest of the peer's placement is known and differs from this
+    /// node's.
     pub(super) fn compare_placement(&mut self, theirs: Option<&str>) {
         let ours = self.resource.digest();
         if let Some(theirs) = theirs.filter(|t| *t != ours) {
-            let peer = self.peer();
+            let peer = self.peer_names_text();
             self.error(
                 Code::PlacementDiffers,
-                self.name(),
+                self.resource_name(),
                 format!("the placement here is {ours}, on {peer} it is {theirs}"),
                 "make the two files equal (all but [local]); to see the differences, pass a \
                  copy of the peer's file as `--peer-placement FILE`",
@@ -184,8 +191,9 @@ impl Planner<'_> {
         }
     }
 
-    /// Reports that the store is served with another placement than that of the current file.
-    pub(super) fn placement_in_use(&mut self) {
+    /// Warns if this node last started the store with a placement that differs from the current
+    /// file.
+    pub(super) fn warn_of_changed_placement(&mut self) {
         let Some(record) = &self.facts.store else {
             return;
         };
@@ -193,7 +201,7 @@ impl Planner<'_> {
         if differ.is_empty() || record.owner != self.facts.node {
             return;
         }
-        let name = self.name();
+        let name = self.resource_name();
         self.warn(
             Code::PlacementDiffers,
             &name,
@@ -201,15 +209,21 @@ impl Planner<'_> {
                 "it was last started with another placement: {}",
                 differ.join("; ")
             ),
-            advice!("run {} to apply the changed file", self.here(Run::Reload)),
+            advice!(
+                "run {} to apply the changed file",
+                self.remedy_here(Run::Reload)
+            ),
         );
     }
 
-    /// A node may only be Primary for a reason that it has recorded.
-    pub(super) fn primary_with_reason(&mut self, drbd: &Drbd, requests: &[&str]) {
-        let ours = self.facts.ledger.owner.as_deref() == Some(&self.facts.node);
-        let open = requests.iter().any(|r| self.open_is(r)) || self.facts.ledger_unseen();
-        if !ours && !open && drbd.role == Role::Primary {
+    /// Refuses the request if this node is Primary but is not the recorded owner, because another
+    /// tool must then have promoted it. An interrupted operation among `requests`, or an unreadable
+    /// ledger, excuses the missing record.
+    pub(super) fn check_primary_is_recorded(&mut self, drbd: &Drbd, requests: &[&str]) {
+        let is_recorded_owner = self.facts.ledger.owner.as_deref() == Some(&self.facts.node);
+        let is_excused =
+            requests.iter().any(|r| self.has_interrupted(r)) || self.facts.ledger_unseen();
+        if !is_recorded_owner && !is_excused && drbd.role == Role::Primary {
             let alone = if drbd.connected() {
                 ""
             } else {
@@ -217,11 +231,11 @@ impl Planner<'_> {
             };
             self.error(
                 Code::PrimaryWithoutRecord,
-                self.name(),
+                self.resource_name(),
                 format!("this node is Primary{alone}, but is not the recorded owner"),
                 advice!(
                     "another tool promoted it: find out which; {} starts to manage it",
-                    self.here(Run::Adopt)
+                    self.remedy_here(Run::Adopt)
                 ),
             );
         }

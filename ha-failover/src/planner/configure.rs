@@ -1,9 +1,19 @@
-//! Plans bringing a resource up and down, and its first initialization.
+//! Plans bringing a resource up and down, preparing its disks, and its first initialization.
+//!
+//! These plans can destroy a replica, so each destructive step has a precondition. Metadata is
+//! created only on a blank disk. `partition` overwrites a disk that holds anything, and
+//! `wipe-metadata` removes used metadata, only with the operator's `--erase`. `initialize`
+//! overwrites the peers and makes a file system, so it requires that the local metadata is new,
+//! that all replicas are Inconsistent and that the ledger knows no store, unless it continues its
+//! own interrupted run.
+//!
+//! Bringing a resource up never promotes the node, because a node that has just booted does not
+//! know whether a peer has taken over.
 
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Planner, QUICK};
+use super::{Planner, QUICK_STEP_DEADLINE};
 use crate::base::finding::Code;
 use crate::base::remedy::{Subcommand as Run, advice};
 use crate::model::action::Action;
@@ -13,10 +23,10 @@ use crate::model::facts::{
 };
 
 impl Planner<'_> {
-    /// One partition on each disk of which drbd.conf uses a partition.
+    /// Plans `partition`: creates one partition on each disk of which drbd.conf names a partition.
     pub(super) fn partition(&mut self, erase: bool) {
         let facts = self.facts;
-        let name = self.name();
+        let name = self.resource_name();
         if facts.whole_disks.is_empty() && facts.conf.problem.is_none() {
             let disks: Vec<_> = facts
                 .conf
@@ -108,7 +118,7 @@ impl Planner<'_> {
                     "accepted by the operator",
                 );
             }
-            self.step(
+            self.add_step(
                 Action::Partition {
                     volume,
                     disk: whole.disk.clone(),
@@ -123,18 +133,18 @@ impl Planner<'_> {
     /// of a store that is no longer needed.
     pub(super) fn wipe_metadata(&mut self, erase: bool) {
         let facts = self.facts;
-        let name = self.name();
+        let name = self.resource_name();
         if facts.drbd.is_some() {
             self.error(
                 Code::Serving,
                 &name,
                 "it is configured in the kernel, which writes the metadata",
-                advice!("run {} first", self.here(Run::Down)),
+                advice!("run {} first", self.remedy_here(Run::Down)),
             );
             return;
         }
         let says = format!("`failover wipe-metadata {name} --erase \"who: why\"`");
-        let mut used = Vec::new();
+        let mut signs_of_use = Vec::new();
         for (&volume, disk) in &facts.disks {
             let Some(path) = facts.conf.volumes.get(&volume).map(|v| v.disk.clone()) else {
                 continue;
@@ -172,30 +182,30 @@ impl Planner<'_> {
                     just_created: true, ..
                 } => {}
                 BackingDisk::Metadata { current_uuid, .. } => {
-                    used.push((subject, format!("it holds DRBD metadata of generation {current_uuid:016X}: a store was on it")));
+                    signs_of_use.push((subject, format!("it holds DRBD metadata of generation {current_uuid:016X}: a store was on it")));
                 }
             }
-            self.step(
+            self.add_step(
                 Action::WipeMetadata { volume, disk: path },
                 Duration::from_secs(120),
             );
         }
         let ledger = &facts.ledger;
-        let known = ledger.epoch > 0
+        let ledger_knows_store = ledger.epoch > 0
             || ledger.fsid.is_some()
             || ledger.initializing
             || ledger.owner.is_some();
-        if known {
-            used.push((
+        if ledger_knows_store {
+            signs_of_use.push((
                 name.clone(),
                 format!(
                     "this node's ledger records a store at epoch {}",
                     ledger.epoch
                 ),
             ));
-            self.step(Action::RecordWiped, QUICK);
+            self.add_step(Action::RecordWiped, QUICK_STEP_DEADLINE);
         }
-        for (subject, evidence) in used {
+        for (subject, evidence) in signs_of_use {
             if erase {
                 self.warn(
                     Code::DiskNotBlank,
@@ -217,11 +227,13 @@ impl Planner<'_> {
         }
     }
 
-    /// Module, metadata, activity log, attach, connect; ends as Secondary.
-    pub(super) fn configure(&mut self, create: bool, settle: Duration) {
+    /// Plans `prepare`, `up` and `boot`: load the module, make the metadata usable, attach and
+    /// connect. No step promotes the node. Only with `create_metadata` does a blank disk get new
+    /// metadata.
+    pub(super) fn configure(&mut self, create_metadata: bool, settle_deadline: Duration) {
         let facts = self.facts;
         let drbd_deadline = self.resource.deadlines.drbd;
-        self.module();
+        self.check_module();
         if facts.conf.problem.is_some() {
             return;
         }
@@ -243,13 +255,14 @@ impl Planner<'_> {
         }
         if !facts.mount.point_exists {
             let path = self.resource.mount.clone();
-            self.step(Action::EnsureDirectory { path }, QUICK);
+            self.add_step(Action::EnsureDirectory { path }, QUICK_STEP_DEADLINE);
         }
         if !facts.module.loaded {
             let helper = facts.module.wanted_helper.clone();
-            self.step(Action::LoadModule { helper }, Duration::from_secs(30));
+            self.add_step(Action::LoadModule { helper }, Duration::from_secs(30));
         }
-        // Without a disk only the volumes are configured.
+        // A diskless tiebreaker has nothing to attach, so it counts as attached once its volumes
+        // are configured.
         let has_data = self.resource.has_data(&facts.node);
         let attached = facts
             .drbd
@@ -280,7 +293,7 @@ impl Planner<'_> {
                     continue;
                 }
                 if let Some(refusal) = facts.disk_mismatch(number) {
-                    if !self.reset_metadata_of_blank_disk(number, &disk, create) {
+                    if !self.reset_metadata_of_blank_disk(number, &disk, create_metadata) {
                         self.findings.push(refusal);
                     }
                     continue;
@@ -290,7 +303,7 @@ impl Planner<'_> {
                         Code::NotOfRelease,
                         subject,
                         "its metadata has the format of DRBD 8.4, and this node has DRBD 9",
-                        format!("convert it with `drbdadm create-md {}` of drbd-utils 9, and answer yes to the conversion", self.name()),
+                        format!("convert it with `drbdadm create-md {}` of drbd-utils 9, and answer yes to the conversion", self.resource_name()),
                     );
                     continue;
                 }
@@ -300,24 +313,24 @@ impl Planner<'_> {
                     .is_some_and(|whole| !whole.exists);
                 match facts.disks.get(&number) {
                     Some(BackingDisk::Unusable { why }) if unpartitioned => {
-                        let remedy = advice!("if the disk is new, run {} first", self.here(Run::Partition));
+                        let remedy = advice!("if the disk is new, run {} first", self.remedy_here(Run::Partition));
                         self.error(Code::DiskUnusable, subject, why, remedy);
                     }
-                    Some(BackingDisk::Blank) if create => {
-                        self.step(Action::CreateMetadata { volume: number, disk }, Duration::from_secs(120));
+                    Some(BackingDisk::Blank) if create_metadata => {
+                        self.add_step(Action::CreateMetadata { volume: number, disk }, Duration::from_secs(120));
                     }
                     Some(BackingDisk::Blank) => self.error(
                         Code::MetadataMissing,
                         subject,
-                        format!("volume {number} of {} has no DRBD metadata", self.name()),
-                        advice!("if this disk is new, run {}; otherwise find out what happened to it", self.here(Run::Prepare)),
+                        format!("volume {number} of {} has no DRBD metadata", self.resource_name()),
+                        advice!("if this disk is new, run {}; otherwise find out what happened to it", self.remedy_here(Run::Prepare)),
                     ),
                     Some(BackingDisk::Metadata { needs_activity_log: true, .. }) => {
-                        self.step(Action::ApplyActivityLog { volume: number, disk }, Duration::from_secs(120));
+                        self.add_step(Action::ApplyActivityLog { volume: number, disk }, Duration::from_secs(120));
                     }
                     Some(BackingDisk::Metadata { .. }) => {}
                     Some(&BackingDisk::Grown { from }) => {
-                        self.step(Action::MoveMetadata { volume: number, disk, from }, Duration::from_secs(120));
+                        self.add_step(Action::MoveMetadata { volume: number, disk, from }, Duration::from_secs(120));
                     }
                     Some(BackingDisk::Other { what }) => self.error(
                         Code::DiskNotBlank,
@@ -333,11 +346,11 @@ impl Planner<'_> {
                 }
             }
         }
-        // If another tool attached it, opening the device may still promote the
-        // node.
-        let promotes = facts.drbd.as_ref().and_then(|d| d.auto_promote) == Some(true);
-        if !attached || promotes {
-            self.step(Action::Attach, drbd_deadline);
+        // If another tool attached the resource, `auto-promote` may be on, and opening the device
+        // would promote the node. The attach step is then repeated to turn it off.
+        let auto_promotes = facts.drbd.as_ref().and_then(|d| d.auto_promote) == Some(true);
+        if !attached || auto_promotes {
+            self.add_step(Action::Attach, drbd_deadline);
         }
         if let Some(address) = &facts.conf.foreign_address
             && !facts.drbd.as_ref().is_some_and(Drbd::connected)
@@ -355,7 +368,8 @@ impl Planner<'_> {
                  `disable-ip-verification` in `global` disables this check",
             );
         }
-        // DRBD 9 enters a tiebreaker into the metadata only when it connects, and does not count its vote before.
+        // DRBD 9 enters a tiebreaker into the metadata only when it connects, and does not count
+        // its vote before. An uncounted tiebreaker is therefore disconnected and connected again.
         let peers = facts
             .drbd
             .iter()
@@ -367,27 +381,29 @@ impl Planner<'_> {
         let from: Vec<_> = uncounted.map(|(name, _)| name.clone()).collect();
         let reconnects = !from.is_empty();
         if reconnects {
-            self.step(Action::Disconnect { from }, drbd_deadline);
+            self.add_step(Action::Disconnect { from }, drbd_deadline);
         }
-        let calls_all = |d: &Drbd| !d.peers.values().any(PeerFacts::given_up);
-        let connects = reconnects || !facts.drbd.as_ref().is_some_and(calls_all);
-        // The helper would only end the connection again, also one that is already being made.
+        let seeks_all_peers = |d: &Drbd| !d.peers.values().any(PeerFacts::given_up);
+        let connects = reconnects || !facts.drbd.as_ref().is_some_and(seeks_all_peers);
+        // A Primary with a verdict of damage refuses to connect: the usermode helper would only end
+        // the connection again, even one that is already being made.
         let serves_alone = |d: &Drbd| d.suspended.is_none() && !d.settled();
         if (connects || facts.refused_as_source) && !reconnects && self.is_primary() {
             let serves = facts.drbd.as_ref().is_some_and(serves_alone);
-            self.report(facts.damage().filter(|_| serves));
+            self.add_findings(facts.damage().filter(|_| serves));
         }
         if connects {
-            self.step(Action::Connect, drbd_deadline);
+            self.add_step(Action::Connect, drbd_deadline);
         }
         if reconnects || !facts.drbd.as_ref().is_some_and(Drbd::settled) {
-            self.step(Action::Settle, settle);
+            self.add_step(Action::Settle, settle_deadline);
         }
-        self.step(Action::RecordSeen, QUICK);
+        self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
     }
 
-    /// Gives a blank disk new metadata, so that it is resynced in full. Only `prepare` discards the
-    /// metadata of a complete replica: the right disk may merely have another name now.
+    /// Gives a disk whose data area is blank new metadata, so that it is resynced in full, and
+    /// returns whether that was planned. Only `prepare` discards the metadata of a complete
+    /// replica, because the right disk may merely have another name now.
     fn reset_metadata_of_blank_disk(&mut self, volume: u16, disk: &Path, prepare: bool) -> bool {
         let Some(BackingDisk::Metadata { consistent, .. }) = self.facts.disks.get(&volume) else {
             return false;
@@ -403,32 +419,32 @@ impl Planner<'_> {
             "the metadata is reset, and the disk is resynced in full",
         );
         let (disk, deadline) = (disk.to_owned(), Duration::from_secs(120));
-        self.step(
+        self.add_step(
             Action::WipeMetadata {
                 volume,
                 disk: disk.clone(),
             },
             deadline,
         );
-        self.step(Action::CreateMetadata { volume, disk }, deadline);
+        self.add_step(Action::CreateMetadata { volume, disk }, deadline);
         true
     }
 
     pub(super) fn down(&mut self) {
-        let name = self.name();
+        let name = self.resource_name();
         if self.facts.mount.store.is_some() || !self.facts.mount.elsewhere.is_empty() {
             self.error(
                 Code::Serving,
                 &name,
                 "its store is mounted",
-                advice!("run {} first", self.here(Run::Stop)),
+                advice!("run {} first", self.remedy_here(Run::Stop)),
             );
         } else if self.is_primary() {
             self.error(
                 Code::Serving,
                 &name,
                 "this node is Primary",
-                advice!("run {} first", self.here(Run::Stop)),
+                advice!("run {} first", self.remedy_here(Run::Stop)),
             );
         }
         let drbd = self.facts.drbd.as_ref();
@@ -444,20 +460,20 @@ impl Planner<'_> {
             );
         }
         if self.facts.drbd.is_some() {
-            self.step(Action::TakeDown, self.resource.deadlines.drbd);
+            self.add_step(Action::TakeDown, self.resource.deadlines.drbd);
         }
     }
 
     pub(super) fn initialize(&mut self, wait_sync: bool, zeroed: bool, node_size: Option<u32>) {
-        let name = self.name();
+        let name = self.resource_name();
         let deadlines = self.resource.deadlines.clone();
         let Some(drbd) = self.running_resource() else {
             return;
         };
-        self.connected(drbd);
+        self.check_all_connected(drbd);
         let ledger = &self.facts.ledger;
-        // Started here and not finished: it was killed, failed, or the power
-        // was lost. The data belongs to this node.
+        // The run resumes an initialization that began on this node and was killed, failed or lost
+        // power. The data on the disks then comes from this node.
         let resuming = ledger.initializing
             && ledger.epoch == 0
             && drbd.all_disks(Disk::UpToDate)
@@ -475,23 +491,23 @@ impl Planner<'_> {
                 format!("`failover start {name}` starts any stopped containers"),
             );
             if wait_sync && (!drbd.in_sync() || drbd.awaits_end_of_resync()) {
-                self.step(Action::AwaitSync, deadlines.sync);
-                self.step(Action::RecordSeen, QUICK);
+                self.add_step(Action::AwaitSync, deadlines.sync);
+                self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
             }
             return;
         }
         if !resuming {
-            // Nothing is known about a node that is not connected; that is an
-            // error of its own.
+            // Nothing is known about a disconnected peer, but `check_all_connected` has already
+            // refused the request for it.
             let untouched = |peer: &PeerFacts| {
                 let idle = |v: &PeerVolume| v.replication == Replication::Idle;
                 !peer.connected()
                     || (peer.all_disks(Disk::Inconsistent) && peer.volumes.values().all(idle))
             };
-            let new = |v: &VolumeFacts| v.current_uuid == Some(UUID_JUST_CREATED);
+            let is_just_created = |v: &VolumeFacts| v.current_uuid == Some(UUID_JUST_CREATED);
             let fresh = drbd.all_disks(Disk::Inconsistent)
                 && drbd.copies().all(|(_, peer)| untouched(peer))
-                && drbd.volumes.values().all(new)
+                && drbd.volumes.values().all(is_just_created)
                 && drbd.role == Role::Secondary
                 && drbd.primary_peer().is_none()
                 && ledger.epoch == 0
@@ -531,20 +547,20 @@ impl Planner<'_> {
             );
         }
         self.check_mount_point();
-        let device = self.device();
+        let device = self.store_device();
         if drbd.role != Role::Primary {
             if zeroed && !resuming {
-                self.step(Action::SkipInitialSync, deadlines.drbd);
+                self.add_step(Action::SkipInitialSync, deadlines.drbd);
             }
             let action = if resuming || zeroed {
                 Action::Promote
             } else {
                 Action::InitializeFromHere
             };
-            self.step(action, deadlines.promote);
+            self.add_step(action, deadlines.promote);
         }
         if ledger.fsid.is_none() && self.facts.mount.store.is_none() {
-            self.step(
+            self.add_step(
                 Action::MakeFilesystem {
                     device: device.clone(),
                     node_size,
@@ -554,7 +570,7 @@ impl Planner<'_> {
             );
         }
         if self.facts.mount.store.is_none() {
-            self.step(
+            self.add_step(
                 Action::Mount {
                     device,
                     target: self.resource.mount.clone(),
@@ -562,17 +578,17 @@ impl Planner<'_> {
                 deadlines.mount,
             );
         }
-        self.step(
+        self.add_step(
             Action::EnsureDirectory {
                 path: self.resource.lxcpath.clone(),
             },
-            QUICK,
+            QUICK_STEP_DEADLINE,
         );
-        self.step(Action::VerifyStore, QUICK);
-        self.step(Action::Claim { takeover: false }, QUICK);
+        self.add_step(Action::VerifyStore, QUICK_STEP_DEADLINE);
+        self.add_step(Action::Claim { takeover: false }, QUICK_STEP_DEADLINE);
         if wait_sync {
-            self.step(Action::AwaitSync, deadlines.sync);
-            self.step(Action::RecordSeen, QUICK);
+            self.add_step(Action::AwaitSync, deadlines.sync);
+            self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
         }
     }
 }

@@ -1,7 +1,12 @@
-//! Plans operations on one container. The others keep running, also those that depend on it.
+//! Plans operations on one container. The other containers keep running, even those that depend on
+//! it.
+//!
+//! A rollback to a snapshot first stops the container and saves its present state as a new
+//! snapshot, so that the operator can return to it. A container is removed only if it is neither
+//! running nor in the placement.
 
-use super::snapshots::TREE;
-use super::{Planner, QUICK, SERVED};
+use super::snapshots::SUBVOLUME_DEADLINE;
+use super::{Planner, QUICK_STEP_DEADLINE, REQUESTS_EXPLAINING_PRIMARY};
 use crate::base::finding::Code;
 use crate::base::remedy::{Subcommand as Run, advice};
 use crate::model::action::Action;
@@ -15,22 +20,23 @@ impl<'a> Planner<'a> {
         let Some(spec) = self.active_container(container) else {
             return;
         };
-        if if_ended && (self.runs(container) || self.kept_stopped(container)) {
+        if if_ended && (self.container_is_running(container) || self.is_kept_stopped(container)) {
             return;
         }
-        if self.kept_stopped(container) {
+        if self.is_kept_stopped(container) {
             self.error(
                 Code::ContainerState,
                 format!("container {container}"),
                 "it is kept stopped",
                 advice!(
                     "{} starts it",
-                    self.here(Run::StartContainer).with(container)
+                    self.remedy_here(Run::StartContainer).with(container)
                 ),
             );
         }
-        // It should run, whatever has ended it. A cluster manager retries by itself.
-        if !self.runs(container) && !if_ended {
+        // The container should run, whatever ended it, so the rollback tries to start it. With
+        // `if_ended` the caller is a cluster manager, which retries by itself.
+        if !self.container_is_running(container) && !if_ended {
             self.add_rollback(
                 0,
                 &Action::StopContainer {
@@ -39,7 +45,7 @@ impl<'a> Planner<'a> {
             );
         }
         self.ensure_stopped(spec);
-        self.launch(spec, !if_ended);
+        self.add_container_start(spec, !if_ended);
     }
 
     pub(super) fn stop_container(&mut self, container: &str) {
@@ -47,7 +53,7 @@ impl<'a> Planner<'a> {
             return;
         };
         for other in &self.resource.containers {
-            if other.after.contains(&spec.name) && !self.kept_stopped(&other.name) {
+            if other.after.contains(&spec.name) && !self.is_kept_stopped(&other.name) {
                 self.warn(
                     Code::ContainerState,
                     format!("container {}", other.name),
@@ -57,11 +63,14 @@ impl<'a> Planner<'a> {
             }
         }
         let name = spec.name.clone();
-        if !self.kept_stopped(container) {
-            self.step(Action::KeepStopped { name: name.clone() }, QUICK);
+        if !self.is_kept_stopped(container) {
+            self.add_step(
+                Action::KeepStopped { name: name.clone() },
+                QUICK_STEP_DEADLINE,
+            );
         }
-        if self.runs(container) {
-            self.step(Action::StopContainer { name }, spec.stop_within());
+        if self.container_is_running(container) {
+            self.add_step(Action::StopContainer { name }, spec.stop_within());
         }
     }
 
@@ -71,13 +80,14 @@ impl<'a> Planner<'a> {
         };
         let name = spec.name.clone();
         let allow = Action::AllowStart { name: name.clone() };
-        if self.kept_stopped(container) {
-            self.step(allow.clone(), QUICK);
+        if self.is_kept_stopped(container) {
+            self.add_step(allow.clone(), QUICK_STEP_DEADLINE);
         }
-        if self.runs(container) {
+        if self.container_is_running(container) {
             return;
         }
-        // No other operation checks a container that is kept stopped.
+        // The configuration is checked here, because other operations skip a container that is kept
+        // stopped.
         if let Some(problem) = self
             .facts
             .containers
@@ -93,20 +103,24 @@ impl<'a> Planner<'a> {
             );
         }
         self.check_addresses_are_free(container);
-        if self.kept_stopped(container) {
+        if self.is_kept_stopped(container) {
             self.add_rollback(0, &allow);
         }
         self.add_rollback(0, &Action::StartContainer { name });
-        self.launch(spec, true);
+        self.add_container_start(spec, true);
         self.steps.iter_mut().for_each(|step| step.in_gap = false);
     }
 
-    /// Refuses to start a copy beside its original.
+    /// Refuses to start a kept-stopped container, such as a restored copy, if another container
+    /// that is meant to run has one of its addresses.
     fn check_addresses_are_free(&mut self, container: &str) {
-        let all = &self.facts.containers;
-        let own = all.get(container).into_iter().flat_map(|it| &it.addresses);
-        let mut taken = own.filter_map(|address| {
-            let mut others = all
+        let containers = &self.facts.containers;
+        let own_addresses = containers
+            .get(container)
+            .into_iter()
+            .flat_map(|it| &it.addresses);
+        let mut conflicts = own_addresses.filter_map(|address| {
+            let mut others = containers
                 .iter()
                 .filter(|(name, it)| *name != container && !it.kept_stopped);
             Some((
@@ -114,12 +128,13 @@ impl<'a> Planner<'a> {
                 others.find(|(_, it)| it.addresses.contains(address))?.0,
             ))
         });
-        if let Some((address, other)) = taken.next().filter(|_| self.kept_stopped(container)) {
+        if let Some((address, other)) = conflicts.next().filter(|_| self.is_kept_stopped(container))
+        {
             self.error(
                 Code::ContainerAddress,
                 format!("container {container}"),
                 format!("container {other} has its address, {address}"),
-                format!("change the address in its configuration, or run `failover stop-container {} {other}` first", self.name()),
+                format!("change the address in its configuration, or run `failover stop-container {} {other}` first", self.resource_name()),
             );
         }
     }
@@ -128,14 +143,15 @@ impl<'a> Planner<'a> {
         let Some(spec) = self.active_container(container) else {
             return;
         };
-        self.must_be_kept(container, name);
+        self.require_complete_snapshot(container, name);
         self.findings.extend(self.facts.data_in_use(container));
-        // A rerun saves the state again, because the container may have run in between.
+        // A rerun saves the state again under an unused name, because the container may have run in
+        // between.
         let numbered = (2..).map(|number| format!("{keep_as}-{number}"));
         let mut names = std::iter::once(keep_as.to_owned()).chain(numbered);
-        let keep_as = names.find(|name| self.kept(container, name).is_none());
-        let runs_again = !self.kept_stopped(container);
-        if runs_again && !self.runs(container) {
+        let keep_as = names.find(|name| self.find_snapshot(container, name).is_none());
+        let runs_again = !self.is_kept_stopped(container);
+        if runs_again && !self.container_is_running(container) {
             self.add_rollback(
                 0,
                 &Action::StopContainer {
@@ -145,17 +161,17 @@ impl<'a> Planner<'a> {
         }
         self.ensure_stopped(spec);
         self.snapshot(container, &keep_as.unwrap_or_default());
-        self.lasts(Irreversible::StepsDone);
-        self.step(
+        self.mark_irreversible(Irreversible::StepsDone);
+        self.add_step(
             Action::RollBack {
                 container: container.to_owned(),
                 name: name.to_owned(),
             },
-            TREE,
+            SUBVOLUME_DEADLINE,
         );
         let rolled_back = self.steps.len();
         if runs_again {
-            self.launch(spec, true);
+            self.add_container_start(spec, true);
         }
         for (index, step) in self.steps.iter_mut().enumerate() {
             step.in_gap = runs_again;
@@ -164,8 +180,8 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn remove_container(&mut self, container: &str, erase: &Attestation) {
-        self.named(container);
-        if self.running_resource().is_none() || !self.store_is_here() {
+        self.check_name_is_valid(container);
+        if self.running_resource().is_none() || !self.require_mounted_store() {
             return;
         }
         let facts = self.facts;
@@ -181,39 +197,43 @@ impl<'a> Planner<'a> {
         }
         self.findings.extend(facts.data_in_use(container));
         let (name, accepted) = (container.to_owned(), erase.clone());
-        self.step(Action::DeleteContainer { name, accepted }, TREE);
+        self.add_step(
+            Action::DeleteContainer { name, accepted },
+            SUBVOLUME_DEADLINE,
+        );
         for snapshot in facts.snapshots.get(container).into_iter().flatten() {
-            self.step(
+            self.add_step(
                 Action::DeleteSnapshot {
                     container: container.to_owned(),
                     name: snapshot.name.clone(),
                 },
-                TREE,
+                SUBVOLUME_DEADLINE,
             );
         }
     }
 
-    pub(super) fn kept_stopped(&self, container: &str) -> bool {
+    pub(super) fn is_kept_stopped(&self, container: &str) -> bool {
         self.facts
             .containers
             .get(container)
             .is_some_and(|c| c.kept_stopped)
     }
 
-    fn runs(&self, container: &str) -> bool {
+    fn container_is_running(&self, container: &str) -> bool {
         self.facts
             .containers
             .get(container)
             .is_some_and(ContainerFacts::running)
     }
 
-    /// Checks that this node is active, and that the container is placed and not frozen.
+    /// Returns the container's entry in the placement, after checking that this node is active and
+    /// that the container is not frozen. Adds an error if it returns `None`.
     fn active_container(&mut self, container: &str) -> Option<&'a ContainerSpec> {
         let drbd = self.running_resource()?;
-        if !self.store_is_here() {
+        if !self.require_mounted_store() {
             return None;
         }
-        self.primary_with_reason(drbd, &SERVED);
+        self.check_primary_is_recorded(drbd, &REQUESTS_EXPLAINING_PRIMARY);
         let resource = self.resource;
         let spec = resource.containers.iter().find(|c| c.name == container);
         if spec.is_none() {
@@ -225,27 +245,31 @@ impl<'a> Planner<'a> {
                 format!("it has {}", listed(&names)),
             );
         }
-        spec.filter(|_| !self.frozen(container, false))
+        spec.filter(|_| !self.report_if_frozen(container, false))
     }
 
+    /// Adds a step that stops the container, or that verifies that its processes are gone if it
+    /// does not run.
     fn ensure_stopped(&mut self, spec: &ContainerSpec) {
         let name = spec.name.clone();
-        if self.runs(&name) {
-            self.reversible(Action::StopContainer { name }, spec.stop_within());
+        if self.container_is_running(&name) {
+            self.add_reversible_step(Action::StopContainer { name }, spec.stop_within());
         } else {
-            self.in_gap(Action::VerifyGone { name }, QUICK);
+            self.add_downtime_step(Action::VerifyGone { name }, QUICK_STEP_DEADLINE);
         }
     }
 
-    fn launch(&mut self, spec: &ContainerSpec, check_health: bool) {
+    /// Adds the steps that start the container, announce its addresses and, with `check_health`,
+    /// wait until it is ready.
+    fn add_container_start(&mut self, spec: &ContainerSpec, check_health: bool) {
         let name = || spec.name.clone();
-        self.in_gap(Action::StartContainer { name: name() }, spec.start_deadline);
+        self.add_downtime_step(Action::StartContainer { name: name() }, spec.start_deadline);
         if !spec.addresses.is_empty() {
-            self.in_gap(Action::Announce { name: name() }, QUICK)
+            self.add_downtime_step(Action::Announce { name: name() }, QUICK_STEP_DEADLINE)
                 .optional = true;
         }
         if spec.ready.is_some() && check_health {
-            self.in_gap(Action::AwaitReady { name: name() }, spec.start_deadline);
+            self.add_downtime_step(Action::AwaitReady { name: name() }, spec.start_deadline);
         }
     }
 }

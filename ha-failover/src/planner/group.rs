@@ -1,8 +1,8 @@
-//! Several resources in one plan: empties a node, or moves all resources to their owners in the
-//! placement.
+//! Plans a switchover of several resources: drains a node, or moves every resource to its preferred
+//! node.
 //!
 //! As with one resource, each node does its part: the target node waits, and the active node
-//! releases. Both print the same complete plan.
+//! releases. Both print the same complete plan. If any resource cannot move, none is planned.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -33,7 +33,7 @@ pub enum GroupRequest {
 }
 
 impl GroupRequest {
-    /// A [`GroupRequest::Evacuate`] of this node.
+    /// Creates a [`GroupRequest::Evacuate`] that drains `node`.
     #[must_use]
     pub fn evacuate(node: &str) -> Self {
         GroupRequest::Evacuate {
@@ -41,7 +41,7 @@ impl GroupRequest {
         }
     }
 
-    /// Its name on the command line.
+    /// Returns the request's name on the command line.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -50,8 +50,8 @@ impl GroupRequest {
         }
     }
 
-    /// Where a resource should be served; `None` if that does not matter.
-    fn target<'a>(&self, resource: &'a Resource) -> Option<&'a str> {
+    /// Returns the node that should serve `resource`, or `None` if the request does not concern it.
+    fn target_node<'a>(&self, resource: &'a Resource) -> Option<&'a str> {
         match self {
             GroupRequest::Evacuate { node } if resource.has_data(node) => {
                 resource.others(node).first().copied()
@@ -115,102 +115,106 @@ impl fmt::Display for GroupPlan {
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerReport {
-    /// The digest of its placement, if known.
+    /// The digest of the peer's placement, if known.
     pub placement: Option<String>,
-    /// Whether it waits to take over.
+    /// Whether the peer is waiting to take over.
     pub armed: Armed,
 }
 
 /// Plans a request for all resources, or refuses it with the findings of all of them.
 ///
-/// Pure. `peer` returns what the peer reports about a resource.
+/// This does no I/O. `peer_report` returns what the peer reports about a resource.
 ///
 /// # Errors
 ///
 /// One [`Refusal`] for each resource that cannot be moved; then nothing is planned.
 pub(crate) fn plan_group(
-    looks: &[(&Facts, &Resource)],
+    resources: &[(&Facts, &Resource)],
     group: &GroupRequest,
-    peer: &dyn Fn(&str) -> PeerReport,
+    peer_report: &dyn Fn(&str) -> PeerReport,
 ) -> Result<GroupPlan, Vec<Refusal>> {
-    let node = looks
+    let node = resources
         .first()
         .map_or_else(String::new, |(facts, _)| facts.node.clone());
     let mut refusals = Vec::new();
     let (mut takes, mut gives, mut stays) = (Vec::new(), Vec::new(), Vec::new());
-    let nodes: BTreeSet<&String> = looks.iter().flat_map(|(_, r)| r.nodes.keys()).collect();
-    if let GroupRequest::Evacuate { node: empty } = group
-        && !nodes.contains(empty)
+    let nodes: BTreeSet<&String> = resources.iter().flat_map(|(_, r)| r.nodes.keys()).collect();
+    if let GroupRequest::Evacuate { node: drained } = group
+        && !nodes.contains(drained)
     {
         let nodes: Vec<_> = nodes.into_iter().collect();
         return Err(vec![Refusal {
             request: group.name().to_owned(),
-            resource: empty.clone(),
+            resource: drained.clone(),
             findings: vec![Finding::error(
                 Code::NodeNotInPlacement,
-                empty,
+                drained,
                 "the placement has no node of this name",
                 format!("its nodes are {}", listed(&nodes)),
             )],
         }]);
     }
-    for (facts, resource) in looks {
-        let Some(target) = group.target(resource) else {
+    for (facts, resource) in resources {
+        let Some(target) = group.target_node(resource) else {
             stays.push((resource.name.clone(), "not on that node".into()));
             continue;
         };
-        let here = facts.node == target;
-        let open = |request: &str| facts.open.as_ref().is_some_and(|o| o.request == request);
-        let serves = facts.drbd.as_ref().is_some_and(|d| d.role == Role::Primary);
-        let peer_serves = facts.drbd.as_ref().and_then(|d| d.primary_peer());
-        let serving = if serves {
+        let is_target = facts.node == target;
+        let is_interrupted =
+            |request: &str| facts.open.as_ref().is_some_and(|o| o.request == request);
+        let is_primary = facts.drbd.as_ref().is_some_and(|d| d.role == Role::Primary);
+        let primary_peer = facts.drbd.as_ref().and_then(|d| d.primary_peer());
+        let serving = if is_primary {
             Some(facts.node.as_str())
         } else {
-            peer_serves
+            primary_peer
         };
-        // Only away from this node, not from the others.
-        let away = |node: &str| match group {
-            GroupRequest::Evacuate { node: empty } => node == empty,
+        // A drain moves only the resources that are active on the drained node.
+        let must_leave = |node: &str| match group {
+            GroupRequest::Evacuate { node: drained } => node == drained,
             GroupRequest::Balance => node != target,
         };
-        let says = peer(&resource.name);
-        let request = if here && (peer_serves.is_some_and(away) || open("handover")) {
-            Request::handover(says.placement)
-        } else if !here && ((serves && away(&facts.node)) || open("release")) {
-            Request::Release {
-                to: Some(target.to_owned()),
-                peer_placement: says.placement,
-                peer_armed: says.armed,
-            }
-        } else if let Some(serving) = serving {
-            let why = if away(serving) {
-                format!("switches over from {serving} to {target}")
+        let report = peer_report(&resource.name);
+        let request =
+            if is_target && (primary_peer.is_some_and(must_leave) || is_interrupted("handover")) {
+                Request::handover(report.placement)
+            } else if !is_target
+                && ((is_primary && must_leave(&facts.node)) || is_interrupted("release"))
+            {
+                Request::Release {
+                    to: Some(target.to_owned()),
+                    peer_placement: report.placement,
+                    peer_armed: report.armed,
+                }
+            } else if let Some(serving) = serving {
+                let why = if must_leave(serving) {
+                    format!("switches over from {serving} to {target}")
+                } else {
+                    format!("already active on {serving}")
+                };
+                stays.push((resource.name.clone(), why));
+                continue;
+            } else if facts.ledger.handed_back {
+                stays.push((resource.name.clone(), "left to other tools".into()));
+                continue;
             } else {
-                format!("already active on {serving}")
+                refusals.push(Refusal {
+                    request: group.name().to_owned(),
+                    resource: resource.name.clone(),
+                    findings: vec![Finding::error(
+                        Code::NobodyServes,
+                        &resource.name,
+                        "no active node is known, so there is nothing to switch over",
+                        format!(
+                            "`failover status {}` on the other nodes; start it first",
+                            resource.name
+                        ),
+                    )],
+                });
+                continue;
             };
-            stays.push((resource.name.clone(), why));
-            continue;
-        } else if facts.ledger.handed_back {
-            stays.push((resource.name.clone(), "left to other tools".into()));
-            continue;
-        } else {
-            refusals.push(Refusal {
-                request: group.name().to_owned(),
-                resource: resource.name.clone(),
-                findings: vec![Finding::error(
-                    Code::NobodyServes,
-                    &resource.name,
-                    "no active node is known, so there is nothing to switch over",
-                    format!(
-                        "`failover status {}` on the other nodes; start it first",
-                        resource.name
-                    ),
-                )],
-            });
-            continue;
-        };
         match plan(facts, resource, &request) {
-            Ok(plan) if here => takes.push(plan),
+            Ok(plan) if is_target => takes.push(plan),
             Ok(plan) => gives.push(plan),
             Err(refusal) => refusals.push(refusal),
         }

@@ -5,28 +5,29 @@
 
 use std::time::Duration;
 
-use super::{Planner, QUICK};
+use super::{Planner, QUICK_STEP_DEADLINE};
 use crate::base::finding::Code;
 use crate::base::human;
 use crate::base::remedy::{Subcommand as Run, advice};
 use crate::model::action::Action;
 use crate::model::facts::{Disk, Role};
 
-/// The size of a Btrfs is a multiple of its sector size.
-const SECTOR: u64 = 64 << 10;
+/// The size of a Btrfs is a multiple of its sector size, which is at most this many bytes. Less
+/// unused space than that is no reason to grow the store.
+const MAX_BTRFS_SECTOR_BYTES: u64 = 64 << 10;
 
 /// The minimum new size of a Btrfs that the kernel accepts.
-const LEAST: u64 = 256 << 20;
+const MIN_BTRFS_RESIZE_BYTES: u64 = 256 << 20;
 
 impl Planner<'_> {
     pub(super) fn grow(&mut self, peer_offers: Option<u64>, wait_sync: bool) {
         let facts = self.facts;
-        let name = self.name();
-        let peer = self.peer();
+        let name = self.resource_name();
+        let peer = self.peer_names_text();
         let Some(drbd) = self.running_resource() else {
             return;
         };
-        self.connected(drbd);
+        self.check_all_connected(drbd);
         if drbd.role != Role::Primary && drbd.primary_peer().is_none() {
             self.error(
                 Code::NotPrimary,
@@ -35,20 +36,20 @@ impl Planner<'_> {
                 format!("`failover start {name}` on its owner first"),
             );
         }
-        let serves = drbd.role == Role::Primary;
+        let is_primary = drbd.role == Role::Primary;
         let store = facts.mount.store.clone();
-        if serves {
+        if is_primary {
             match &store {
                 None => self.error(
                     Code::StoreNotMounted,
                     self.resource.mount.display().to_string(),
                     "a file system can grow only while it is mounted",
-                    advice!("{} first", self.here(Run::Start)),
+                    advice!("{} first", self.remedy_here(Run::Start)),
                 ),
-                Some(store) => self.mounted_store(store),
+                Some(store) => self.check_mounted_store(store),
             }
         }
-        let (mut larger, mut used) = (false, Vec::new());
+        let (mut any_volume_grows, mut usage_texts) = (false, Vec::new());
         for (&number, conf) in &facts.conf.volumes {
             let Some(volume) = drbd.volumes.get(&number) else {
                 continue;
@@ -59,14 +60,14 @@ impl Planner<'_> {
                 match (whole.room, &whole.no_room) {
                     (Some((now, possible)), _) if possible > now => {
                         grows = true;
-                        self.step(
+                        self.add_step(
                             Action::GrowPartition {
                                 volume: number,
                                 disk: whole.disk.clone(),
                                 number: whole.number,
                                 to: possible,
                             },
-                            QUICK,
+                            QUICK_STEP_DEADLINE,
                         );
                     }
                     (None, Some(why)) => self.warn(
@@ -81,19 +82,19 @@ impl Planner<'_> {
             let backing = facts.backing.get(&number);
             let offers = backing.and_then(|b| b.offers);
             let size = volume.size.unwrap_or(0);
-            // The space that it offers is not known: only a device that has
-            // become larger can offer more.
+            // If the space that the disk offers is unknown, the volume is assumed to grow only if
+            // no size is recorded for the disk and the disk is larger than the volume.
             grows |= match (offers, backing) {
                 (Some(offers), _) => offers > size,
                 (None, Some(backing)) => backing.noted.is_none() && backing.size > size,
                 _ => false,
             };
-            used.push(format!(
+            usage_texts.push(format!(
                 "{disk} of volume {number} has {} in use",
                 human::bytes(size)
             ));
-            larger |= grows;
-            if !grows || !serves {
+            any_volume_grows |= grows;
+            if !grows || !is_primary {
                 continue;
             }
             if number == self.resource.volume
@@ -114,7 +115,7 @@ impl Planner<'_> {
                     ),
                 );
             }
-            self.step(
+            self.add_step(
                 Action::GrowDevice {
                     volume: number,
                     device: conf.device.clone(),
@@ -124,11 +125,11 @@ impl Planner<'_> {
         }
         let grows_device =
             |s: &crate::model::plan::Step| matches!(s.action, Action::GrowDevice { .. });
-        let device = self.steps.iter().any(grows_device);
-        if device || !serves {
-            self.all_in_sync(drbd);
+        let any_device_grows = self.steps.iter().any(grows_device);
+        if any_device_grows || !is_primary {
+            self.check_all_in_sync(drbd);
         }
-        if device {
+        if any_device_grows {
             self.warn(
                 Code::PeerDiskNotUpToDate,
                 &name,
@@ -140,52 +141,54 @@ impl Planner<'_> {
             );
         }
         let size = drbd.volumes.get(&self.resource.volume).and_then(|v| v.size);
-        let short = match (store.and_then(|s| s.size), size) {
-            (Some(store), Some(size)) => size >= store.saturating_add(SECTOR),
+        let store_is_smaller = match (store.and_then(|s| s.size), size) {
+            (Some(store), Some(size)) => size >= store.saturating_add(MAX_BTRFS_SECTOR_BYTES),
             _ => false,
         };
-        if serves && (device || short) {
-            let of_store = self.resource.volume;
+        if is_primary && (any_device_grows || store_is_smaller) {
+            let store_volume = self.resource.volume;
             let partition = self.steps.iter().find_map(|s| match s.action {
-                Action::GrowPartition { volume, to, .. } if volume == of_store => Some(to),
+                Action::GrowPartition { volume, to, .. } if volume == store_volume => Some(to),
                 _ => None,
             });
-            let backing = facts.backing.get(&of_store).filter(|_| device);
-            let will_be = partition.or(backing.and_then(|b| b.offers)).or(size);
-            if let Some(will_be) = will_be.filter(|s| *s < LEAST) {
+            let backing = facts
+                .backing
+                .get(&store_volume)
+                .filter(|_| any_device_grows);
+            let new_size = partition.or(backing.and_then(|b| b.offers)).or(size);
+            if let Some(new_size) = new_size.filter(|s| *s < MIN_BTRFS_RESIZE_BYTES) {
                 self.error(
                     Code::StoreTooSmall,
                     self.resource.mount.display().to_string(),
                     format!(
                         "the new size would be {}, and Btrfs cannot be resized to less than \
                          256 MiB",
-                        human::bytes(will_be)
+                        human::bytes(new_size)
                     ),
                     "make the disks larger than that",
                 );
             }
             let target = self.resource.mount.clone();
-            self.step(Action::GrowStore { target }, Duration::from_secs(120));
+            self.add_step(Action::GrowStore { target }, Duration::from_secs(120));
         }
-        let noted = facts.backing.iter().all(|(number, b)| {
+        let sizes_are_recorded = facts.backing.iter().all(|(number, b)| {
             let volume = drbd.volumes.get(number);
             b.noted == Some(b.size) || volume.is_none_or(|v| v.disk == Disk::Diskless)
         });
-        if !self.steps.is_empty() || (serves && !noted) {
-            if wait_sync && serves {
-                self.step(Action::AwaitSync, self.resource.deadlines.sync);
+        if !self.steps.is_empty() || (is_primary && !sizes_are_recorded) {
+            if wait_sync && is_primary {
+                self.add_step(Action::AwaitSync, self.resource.deadlines.sync);
             }
-            self.step(Action::RecordSeen, QUICK);
+            self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
         } else if wait_sync
-            && serves
+            && is_primary
             && drbd.connected()
             && (!drbd.in_sync() || drbd.awaits_end_of_resync())
         {
-            // Enlarged by an interrupted run; only its wait for the sync is
-            // left.
-            self.step(Action::AwaitSync, self.resource.deadlines.sync);
-            self.step(Action::RecordSeen, QUICK);
-        } else if larger {
+            // An interrupted run has enlarged the device, and only the wait for the resync remains.
+            self.add_step(Action::AwaitSync, self.resource.deadlines.sync);
+            self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
+        } else if any_volume_grows {
             self.warn(
                 Code::NothingToDo,
                 &name,
@@ -196,7 +199,7 @@ impl Planner<'_> {
             self.error(
                 Code::NothingToGrow,
                 &name,
-                format!("the disk has no unused space: {}", used.join(", ")),
+                format!("the disk has no unused space: {}", usage_texts.join(", ")),
                 "make the disk larger first, on both nodes",
             );
         }

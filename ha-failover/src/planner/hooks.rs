@@ -6,7 +6,7 @@ use crate::model::plan::Step;
 use crate::placement::Resource;
 
 /// The step that runs the `deactivate` hook, if there is one.
-pub(super) fn deactivation(resource: &Resource) -> Option<Step> {
+pub(super) fn deactivate_hook_step(resource: &Resource) -> Option<Step> {
     resource.hooks.deactivate.as_ref()?;
     let mut step = Step::new(Action::DeactivateHook, resource.hooks.step_deadline());
     step.optional = true;
@@ -14,8 +14,9 @@ pub(super) fn deactivation(resource: &Resource) -> Option<Step> {
 }
 
 impl Planner<'_> {
-    /// With `stays`, the node becomes active even if the hook fails.
-    pub(super) fn activate(&mut self, stays: bool) {
+    /// Adds the step that runs the `activate` hook, if there is one. With `stays`, the node becomes
+    /// active even if the hook fails.
+    pub(super) fn add_activate_hook(&mut self, stays: bool) {
         let hooks = &self.resource.hooks;
         if hooks.activate.is_none() {
             return;
@@ -29,12 +30,13 @@ impl Planner<'_> {
             };
             self.add_rollback(from, &Action::ActivateHook);
         }
-        self.in_gap(Action::ActivateHook, hooks.step_deadline())
+        self.add_downtime_step(Action::ActivateHook, hooks.step_deadline())
             .stays = stays;
     }
 
-    /// Runs the `activate` hook on the active node if it has failed or changed.
-    pub(super) fn reactivate(&mut self, changed: bool) {
+    /// Adds a step that reruns the `activate` hook on the active node, if the hook has failed or
+    /// its command has changed.
+    pub(super) fn rerun_activate_hook(&mut self, changed: bool) {
         let hooks = &self.resource.hooks;
         if hooks.activate.is_some() && (changed || self.facts.hook_failure.is_some()) {
             let mut step = Step::new(Action::ActivateHook, hooks.step_deadline());
@@ -43,24 +45,26 @@ impl Planner<'_> {
         }
     }
 
-    /// Deactivates in a switchover, before the demotion lets the target activate.
+    /// Adds the `deactivate` hook to a switchover. It must run before the demotion, which lets the
+    /// target run its `activate` hook.
     pub(super) fn deactivate_before_handover(&mut self) {
-        let from = if self.open_is("release") {
+        let from = if self.has_interrupted("release") {
             0
         } else {
             self.steps.len()
         };
         self.add_rollback(from, &Action::DeactivateHook);
-        if let Some(mut step) = deactivation(self.resource).filter(|_| self.is_primary()) {
+        if let Some(mut step) = deactivate_hook_step(self.resource).filter(|_| self.is_primary()) {
             step.in_gap = true;
             self.steps.push(step);
         }
     }
 
-    /// Deactivates at the end of a stop, where an unreachable API cannot delay the demotion.
+    /// Adds the `deactivate` hook at the end of a stop, so that a hook that hangs on an unreachable
+    /// API cannot delay the demotion.
     pub(super) fn deactivate_after_stop(&mut self) {
         if self.before.was_primary || self.before.was_mounted {
-            self.steps.extend(deactivation(self.resource));
+            self.steps.extend(deactivate_hook_step(self.resource));
         }
     }
 }

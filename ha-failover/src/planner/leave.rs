@@ -1,9 +1,19 @@
-//! Plans `stop` and `release`, for the active node and should stop.
+//! Plans `stop` and `release`, by which the active node stops serving.
+//!
+//! The containers stop first, then the store is unmounted, and only then is the node demoted. The
+//! peer may promote and mount as soon as it sees the demotion, and a Btrfs that is mounted on two
+//! nodes is corrupted.
+//!
+//! `release` makes its checks before anything stops, so a refusal causes no downtime. The target
+//! must be connected and have a complete replica, or it would serve without acknowledged writes.
+//!
+//! The plans that fail suspended writes or kill the containers have no rollback. Another node may
+//! be active by then, and restarting the service here would cause a split brain.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Planner, QUICK, SERVED};
+use super::{Planner, QUICK_STEP_DEADLINE, REQUESTS_EXPLAINING_PRIMARY};
 use crate::base::finding::{Code, Severity};
 use crate::base::human;
 use crate::model::action::Action;
@@ -13,21 +23,22 @@ use crate::model::plan::{Plan, Step};
 use crate::model::request::{Armed, Request};
 use crate::placement::{ContainerSpec, Resource, listed};
 
-/// A killed process that waits for its disk ends when the disk answers.
-const ENDS_WITHIN: Duration = Duration::from_secs(60);
+/// The time allowed for killed processes to exit. A process that waits for its disk exits only when
+/// the disk answers.
+const KILL_DEADLINE: Duration = Duration::from_secs(60);
 
 impl Plan {
-    /// The same plan for a stop that must not restart anything if it fails.
+    /// Removes the rollback, for a stop that must not restart anything if it fails.
     pub(crate) fn without_undo(mut self) -> Self {
         self.undo.clear();
         self
     }
 
-    /// Plans `stop` and `down` without facts. Every step is attempted, whatever became of the
-    /// earlier ones.
+    /// Plans `stop` and `down` without facts. Every step is attempted, even if earlier steps
+    /// failed.
     ///
-    /// `running` may name containers outside the placement. `unblock` ends suspended I/O and kills
-    /// the containers.
+    /// `running` may name containers outside the placement. `unblock` is an action that ends
+    /// suspended I/O and kills the containers; it replaces the steps that stop them.
     pub(crate) fn forced_stop(
         resource: &Resource,
         node: &str,
@@ -45,9 +56,10 @@ impl Plan {
         };
         let mut steps = Vec::new();
         if let Some(action) = unblock {
-            steps.push(Step::new(action, ENDS_WITHIN));
+            steps.push(Step::new(action, KILL_DEADLINE));
         } else {
-            // They go first, because they may depend on any of the others.
+            // Containers outside the placement stop first, because they may depend on any placed
+            // container.
             for name in &unplaced {
                 steps.push(stop(&ContainerSpec::guest(name), Vec::new()));
             }
@@ -61,17 +73,17 @@ impl Plan {
         steps.extend([
             Step::new(
                 Action::Unmount { target },
-                deadlines.unmount.saturating_add(ENDS_WITHIN),
+                deadlines.unmount.saturating_add(KILL_DEADLINE),
             ),
             Step::new(Action::Demote, deadlines.demote),
             Step::new(Action::TakeDown, deadlines.drbd),
-            Step::new(Action::RecordReleased, QUICK),
+            Step::new(Action::RecordReleased, QUICK_STEP_DEADLINE),
         ]);
         for step in &mut steps {
             step.stays = true;
         }
         if !running.is_empty() {
-            steps.extend(super::hooks::deactivation(resource));
+            steps.extend(super::hooks::deactivate_hook_step(resource));
         }
         Plan {
             request: Request::Stop,
@@ -90,9 +102,9 @@ impl Plan {
 }
 
 impl Planner<'_> {
-    /// Stop the containers, unmount, demote: the remaining steps, and their
-    /// undo.
-    pub(super) fn leave(&mut self) {
+    /// Adds whichever of these steps remain, with their rollback: stop the containers, unmount the
+    /// store, demote the node.
+    pub(super) fn stop_serving(&mut self) {
         self.stop_containers();
         self.unmount_and_demote();
     }
@@ -110,7 +122,8 @@ impl Planner<'_> {
             let state = facts.containers.get(&name).and_then(|c| c.state.clone());
             match state {
                 Some(ContainerState::Running | ContainerState::Monitored) => {
-                    self.reversible(stop, container.stop_within()).waits_for = waits_for;
+                    self.add_reversible_step(stop, container.stop_within())
+                        .waits_for = waits_for;
                     continue;
                 }
                 Some(ContainerState::Frozen) => self.error(
@@ -130,7 +143,8 @@ impl Planner<'_> {
             if before.running.contains(&name) {
                 self.add_rollback(0, &stop);
                 if mounted {
-                    self.in_gap(Action::VerifyGone { name }, QUICK).waits_for = waits_for;
+                    self.add_downtime_step(Action::VerifyGone { name }, QUICK_STEP_DEADLINE)
+                        .waits_for = waits_for;
                 }
             }
         }
@@ -144,12 +158,12 @@ impl Planner<'_> {
             target: resource.mount.clone(),
         };
         if mounted {
-            self.reversible(unmount, deadlines.unmount);
+            self.add_reversible_step(unmount, deadlines.unmount);
         } else if before.was_mounted {
             self.add_rollback(0, &unmount);
         }
         if self.is_primary() {
-            self.reversible(Action::Demote, deadlines.demote);
+            self.add_reversible_step(Action::Demote, deadlines.demote);
         } else if before.was_primary {
             self.add_rollback(0, &Action::Demote);
         }
@@ -157,31 +171,31 @@ impl Planner<'_> {
 
     pub(super) fn stop(&mut self) {
         if self.facts.drbd.is_none() && self.facts.mount.store.is_none() {
-            // Not in the kernel: nothing of it runs here, even if it ran when
-            // the node was lost.
+            // The resource is not configured in the kernel, so nothing runs here. The ledger can
+            // still say `serving` if the node failed while it was active.
             if self.facts.ledger.serving {
-                self.step(Action::RecordReleased, QUICK);
+                self.add_step(Action::RecordReleased, QUICK_STEP_DEADLINE);
             }
             return;
         }
         let Some(drbd) = self.running_resource() else {
             return;
         };
-        self.holders();
-        let before = self.findings.len();
-        self.primary_with_reason(drbd, &SERVED);
-        for finding in &mut self.findings[before..] {
-            // Stopping is right in any case.
+        self.check_store_holders();
+        let first_new_finding = self.findings.len();
+        self.check_primary_is_recorded(drbd, &REQUESTS_EXPLAINING_PRIMARY);
+        for finding in &mut self.findings[first_new_finding..] {
+            // A Primary that is not the recorded owner may still stop: stopping is always safe.
             finding.severity = Severity::Warning;
         }
         if drbd.role != Role::Primary && self.facts.mount.store.is_none() {
             if self.facts.ledger.serving {
-                self.step(Action::RecordReleased, QUICK);
+                self.add_step(Action::RecordReleased, QUICK_STEP_DEADLINE);
             }
             return;
         }
-        self.leave();
-        self.step(Action::RecordReleased, QUICK);
+        self.stop_serving();
+        self.add_step(Action::RecordReleased, QUICK_STEP_DEADLINE);
     }
 
     /// Stops although the kernel suspends the writes, where a normal stop would
@@ -189,28 +203,35 @@ impl Planner<'_> {
     pub(super) fn stop_failing_writes(&mut self, accept: &Attestation) {
         let facts = self.facts;
         let mounted = facts.mount.store.is_some();
-        // DRBD may have demoted it.
-        let lost = |d: &Drbd| match d.role {
+        // After the loss of quorum, DRBD may already have demoted this node under its mounted
+        // store.
+        let has_lost_quorum = |d: &Drbd| match d.role {
             Role::Primary => d.lacks_quorum(),
             _ => d.quorum.is_some() && mounted,
         };
-        if facts.drbd.as_ref().is_some_and(lost) {
-            self.cut_off(accept);
+        if facts.drbd.as_ref().is_some_and(has_lost_quorum) {
+            self.stop_without_quorum(accept);
             return;
         }
-        let name = self.name();
-        let peer = self.peer();
-        // Without a disk: it has failed, or an interrupted run of this request has detached it.
-        let held = |d: &Drbd| d.suspended_for_fencing || d.has_lost_its_disks();
-        let Some(drbd) = facts.drbd.as_ref().filter(|d| !d.connected() && held(d)) else {
+        let name = self.resource_name();
+        let peer = self.peer_names_text();
+        // A node has no disk if the disk failed, or if an interrupted run of this request detached
+        // it.
+        let cannot_write = |d: &Drbd| d.suspended_for_fencing || d.has_lost_its_disks();
+        let Some(drbd) = facts
+            .drbd
+            .as_ref()
+            .filter(|d| !d.connected() && cannot_write(d))
+        else {
             self.stop();
             if self.tolerate_holders() {
-                // The unmount may fail, and the containers must stay stopped then.
+                // The unmount may fail because of the holders, and the containers must then stay
+                // stopped.
                 self.undo.clear();
             }
             return;
         };
-        self.holders();
+        self.check_store_holders();
         self.tolerate_holders();
         self.warn(
             Code::IoSuspended,
@@ -225,21 +246,22 @@ impl Planner<'_> {
         let deadlines = &self.resource.deadlines;
         if drbd.role == Role::Primary {
             let accepted = accept.clone();
-            self.in_gap(Action::FailHeldWrites { accepted }, ENDS_WITHIN);
+            self.add_downtime_step(Action::FailHeldWrites { accepted }, KILL_DEADLINE);
         }
         if facts.mount.store.is_some() {
             let target = self.resource.mount.clone();
-            self.in_gap(Action::Unmount { target }, deadlines.unmount);
+            self.add_downtime_step(Action::Unmount { target }, deadlines.unmount);
         }
         if drbd.role == Role::Primary {
-            self.in_gap(Action::Demote, deadlines.demote);
+            self.add_downtime_step(Action::Demote, deadlines.demote);
         }
-        // DRBD connects it again only after that.
-        self.step(Action::TakeDown, deadlines.drbd);
-        self.step(Action::RecordReleased, QUICK);
+        // DRBD reconnects the resource only after it was taken down and brought up again.
+        self.add_step(Action::TakeDown, deadlines.drbd);
+        self.add_step(Action::RecordReleased, QUICK_STEP_DEADLINE);
     }
 
-    /// Turns the findings about holders into warnings, and returns whether there are any.
+    /// Downgrades to warnings the findings about anything that keeps the store busy, and returns
+    /// whether there are any.
     fn tolerate_holders(&mut self) -> bool {
         let mut found = false;
         for finding in &mut self.findings {
@@ -261,16 +283,16 @@ impl Planner<'_> {
         found
     }
 
-    /// Stops without quorum. DRBD lets no write through, or has made this node Secondary while it
-    /// served.
-    fn cut_off(&mut self, accept: &Attestation) {
-        let before = self.findings.len();
-        self.holders();
-        for finding in &mut self.findings[before..] {
-            // Their reads and writes fail in any case.
+    /// Plans the stop of a node that has lost quorum. DRBD lets no write through, or has made this
+    /// node Secondary while it served.
+    fn stop_without_quorum(&mut self, accept: &Attestation) {
+        let first_new_finding = self.findings.len();
+        self.check_store_holders();
+        for finding in &mut self.findings[first_new_finding..] {
+            // Holders of the store do not prevent this stop: their reads and writes fail anyway.
             finding.severity = Severity::Warning;
         }
-        let name = self.name();
+        let name = self.resource_name();
         self.warn(
             Code::NoQuorum,
             &name,
@@ -279,18 +301,18 @@ impl Planner<'_> {
             "no acknowledged write is lost; another node may already be active",
         );
         let accepted = accept.clone();
-        self.in_gap(Action::CutOff { accepted }, ENDS_WITHIN);
+        self.add_downtime_step(Action::CutOff { accepted }, KILL_DEADLINE);
         if self.facts.mount.store.is_some() {
             let target = self.resource.mount.clone();
-            self.in_gap(Action::Unmount { target }, self.resource.deadlines.unmount);
+            self.add_downtime_step(Action::Unmount { target }, self.resource.deadlines.unmount);
         }
-        self.step(Action::RecordReleased, QUICK);
+        self.add_step(Action::RecordReleased, QUICK_STEP_DEADLINE);
     }
 
-    /// Whether the peer waits for this node to release: if not, the service is
-    /// down until this node starts it again.
-    fn peer_is_armed(&mut self, armed: &Armed, peer: &str) {
-        let name = self.name();
+    /// Refuses a release unless the peer is waiting to take over. Without a waiting peer, the
+    /// service would be down until this node starts it again.
+    fn check_peer_is_waiting(&mut self, armed: &Armed, peer: &str) {
+        let name = self.resource_name();
         let take_back = human::duration(self.resource.deadlines.take_back);
         let how = match armed {
             Armed::Yes => return,
@@ -324,10 +346,11 @@ impl Planner<'_> {
         );
     }
 
-    /// The target: the named node, or the only other one.
-    fn taker(&mut self, to: Option<&str>) -> Option<String> {
-        let name = self.name();
-        let others = self.others();
+    /// Returns the node that is to take the store: `to`, or else the only other node with a
+    /// replica. Adds an error and returns `None` if neither identifies a peer.
+    fn release_target(&mut self, to: Option<&str>) -> Option<String> {
+        let name = self.resource_name();
+        let others = self.other_replica_nodes();
         match (to, &others[..]) {
             (Some(to), _) if others.contains(&to) => Some(to.to_owned()),
             (Some(to), _) => {
@@ -361,18 +384,18 @@ impl Planner<'_> {
         peer_placement: Option<&str>,
         peer_armed: &Armed,
     ) {
-        let name = self.name();
+        let name = self.resource_name();
         let Some(drbd) = self.running_resource() else {
             return;
         };
         self.compare_placement(peer_placement);
         if drbd.role != Role::Primary {
-            let ours = self.facts.ledger.owner.as_deref() == Some(&self.facts.node);
+            let is_recorded_owner = self.facts.ledger.owner.as_deref() == Some(&self.facts.node);
             if let Some(serves) = drbd.primary_peer() {
-                // The target has it already; at most the record is missing.
-                if ours || self.facts.ledger.serving {
+                // A peer is already active, so at most this node's ledger remains to be updated.
+                if is_recorded_owner || self.facts.ledger.serving {
                     let node = serves.to_owned();
-                    self.step(Action::RecordPeerOwns { node }, QUICK);
+                    self.add_step(Action::RecordPeerOwns { node }, QUICK_STEP_DEADLINE);
                 } else {
                     self.warn(
                         Code::NothingToDo,
@@ -383,7 +406,7 @@ impl Planner<'_> {
                 }
                 return;
             }
-            if !self.open_is("release") {
+            if !self.has_interrupted("release") {
                 self.error(
                     Code::NotPrimary,
                     &name,
@@ -395,19 +418,19 @@ impl Planner<'_> {
                 return;
             }
         }
-        let Some(peer) = self.taker(to) else {
+        let Some(peer) = self.release_target(to) else {
             return;
         };
-        self.connected_to(drbd, &[&peer]);
-        // After an interruption the service is down already, so continuing is
-        // right.
-        if !self.open_is("release") {
-            self.peer_is_armed(peer_armed, &peer);
+        self.check_connected_to(drbd, &[&peer]);
+        // After an interrupted release the service may already be down, so the rerun continues
+        // whether or not the peer is waiting.
+        if !self.has_interrupted("release") {
+            self.check_peer_is_waiting(peer_armed, &peer);
         }
-        self.placement_in_use();
-        let copy = drbd.peers.get(&peer).filter(|p| p.connected());
-        let lost = copy.is_some() && drbd.has_lost_its_disks();
-        if lost && copy.is_some_and(|p| p.all_disks(Disk::UpToDate)) {
+        self.warn_of_changed_placement();
+        let connected_target = drbd.peers.get(&peer).filter(|p| p.connected());
+        let is_diskless = connected_target.is_some() && drbd.has_lost_its_disks();
+        if is_diskless && connected_target.is_some_and(|p| p.all_disks(Disk::UpToDate)) {
             self.warn(
                 Code::DiskNotUpToDate,
                 &name,
@@ -415,7 +438,7 @@ impl Planner<'_> {
                 "proceed with the switchover, then check this disk",
             );
         } else {
-            self.in_sync_with(drbd, &peer);
+            self.check_in_sync_with(drbd, &peer);
         }
         for (container, facts) in &self.facts.containers {
             if let Some(problem) = facts.problem.as_ref().filter(|_| !facts.kept_stopped) {
@@ -428,8 +451,8 @@ impl Planner<'_> {
             }
         }
         if drbd.role == Role::Primary {
-            self.primary_with_reason(drbd, &SERVED);
-            self.holders();
+            self.check_primary_is_recorded(drbd, &REQUESTS_EXPLAINING_PRIMARY);
+            self.check_store_holders();
             if let Some(store) = &self.facts.mount.store
                 && !store.device_errors.is_empty()
             {
@@ -457,22 +480,22 @@ impl Planner<'_> {
         }
         if drbd.role == Role::Primary && drbd.unconfirmed_by(&peer).is_some() {
             let node = peer.clone();
-            self.step(Action::ResyncPeer { node }, self.resource.deadlines.sync);
+            self.add_step(Action::ResyncPeer { node }, self.resource.deadlines.sync);
         }
         self.stop_containers();
         self.deactivate_before_handover();
         self.unmount_and_demote();
         let node = peer.clone();
-        self.in_gap(
+        self.add_downtime_step(
             Action::AwaitPeerPrimary { node },
             self.resource.deadlines.take_back,
         );
         let node = peer.clone();
-        self.step(Action::RecordPeerOwns { node }, QUICK);
+        self.add_step(Action::RecordPeerOwns { node }, QUICK_STEP_DEADLINE);
         let policy = drbd.fencing.as_ref().or(self.facts.conf.fencing.as_ref());
-        let suspends = policy.is_some_and(|policy| policy == "resource-and-stonith");
+        let suspends_io = policy.is_some_and(|policy| policy == "resource-and-stonith");
         // The quorum engine does not use fencing.
-        if !suspends && !self.resource.by_quorum() {
+        if !suspends_io && !self.resource.by_quorum() {
             self.warn(
                 Code::WeakPromise,
                 &name,

@@ -1,7 +1,12 @@
 //! Plans `resync`, for two replicas that differ although both count as UpToDate, and `reload`, for
 //! a placement or drbd.conf that was changed while in use.
+//!
+//! `resync` overwrites this node's replica, so it is refused on a Primary, whose replica is in use.
+//! It is also refused while the nodes are disconnected, unless the ledger records the difference,
+//! as it does after an interrupted run. Without that record, DRBD could take the bad replica for
+//! the newer replica at the reconnect, and overwrite the good replica.
 
-use super::{Planner, QUICK};
+use super::{Planner, QUICK_STEP_DEADLINE};
 use crate::base::finding::{Code, Severity};
 use crate::base::human;
 use crate::base::remedy::{Subcommand as Run, advice};
@@ -10,11 +15,11 @@ use crate::model::facts::{Disk, Drbd, Role};
 
 impl Planner<'_> {
     pub(super) fn resync(&mut self) {
-        let name = self.name();
+        let name = self.resource_name();
         let Some(drbd) = self.running_resource() else {
             return;
         };
-        let peer = self.right_copy(drbd);
+        let peer = self.choose_sync_source(drbd);
         if drbd.role == Role::Primary {
             self.error(
                 Code::Serving,
@@ -23,13 +28,14 @@ impl Planner<'_> {
                 advice!(
                     "run it on the node with the bad replica. If that is this node: {}, this command again, then {} \
                      here ({peer} keeps the correct replica)",
-                    self.here(Run::Stop),
-                    self.here(Run::Start)
+                    self.remedy_here(Run::Stop),
+                    self.remedy_here(Run::Start)
                 ),
             );
             return;
         }
-        // Not in sync: an interrupted run has disconnected it, or the resync is active.
+        // DRBD can also be out of sync because an interrupted run has disconnected, or because the
+        // resync is still running. Both cases continue below.
         if drbd.in_sync_with(&peer) {
             self.warn(
                 Code::NothingToDo,
@@ -39,15 +45,17 @@ impl Planner<'_> {
             );
             return;
         }
-        // The first step of an interrupted run recorded the difference before it disconnected. Without that record it
-        // is not known whose copy DRBD considers newer after a reconnect: it may be this one.
-        let cut_short = self.facts.ledger.differs_kib.is_some() && self.facts.split_brain.is_none();
-        let copy = drbd.peers.get(&peer).filter(|p| p.connected());
-        if copy.is_none() && !cut_short {
-            self.connected_to(drbd, &[&peer]);
+        // An interrupted run recorded the difference in the ledger before it disconnected. Without
+        // that record, it is unknown which replica DRBD considers newer after a reconnect: it may
+        // be this node's bad replica.
+        let was_interrupted =
+            self.facts.ledger.differs_kib.is_some() && self.facts.split_brain.is_none();
+        let connected_peer = drbd.peers.get(&peer).filter(|p| p.connected());
+        if connected_peer.is_none() && !was_interrupted {
+            self.check_connected_to(drbd, &[&peer]);
             return;
         }
-        if copy.is_some_and(|p| !p.all_disks(Disk::UpToDate)) {
+        if connected_peer.is_some_and(|p| !p.all_disks(Disk::UpToDate)) {
             self.error(
                 Code::PeerDiskNotUpToDate,
                 &name,
@@ -63,28 +71,32 @@ impl Planner<'_> {
                 format!("{size} of this replica will be overwritten from {peer}"),
                 "until the resync ends this node cannot take over",
             );
-            self.step(Action::RecordSeen, QUICK);
+            self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
         }
         let deadline = self.resource.deadlines.sync;
-        self.step(Action::Resync { from: peer }, deadline);
-        self.step(Action::RecordSeen, QUICK);
+        self.add_step(Action::Resync { from: peer }, deadline);
+        self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
     }
 
-    /// The node whose copy replaces this one. In this order: the active node, if it differs;
-    /// another node that differs; the active node; the preferred node.
-    fn right_copy(&self, drbd: &Drbd) -> String {
-        let others = self.others();
-        let differs = || others.iter().copied().find(|n| drbd.marked(n).is_some());
-        let first = || others.first().copied();
-        let serves = drbd.primary_peer();
-        let wrong_here = serves.filter(|n| drbd.marked(n).is_some());
-        let right = wrong_here.or_else(differs).or(serves).or_else(first);
-        right.unwrap_or_default().to_owned()
+    /// Chooses the peer whose replica overwrites this node's. The first match wins: the active node
+    /// if its replica differs, another node whose replica differs, the active node, the preferred
+    /// node.
+    fn choose_sync_source(&self, drbd: &Drbd) -> String {
+        let others = self.other_replica_nodes();
+        let differing_peer = || others.iter().copied().find(|n| drbd.marked(n).is_some());
+        let preferred_peer = || others.first().copied();
+        let active_peer = drbd.primary_peer();
+        let differing_active_peer = active_peer.filter(|n| drbd.marked(n).is_some());
+        let source = differing_active_peer
+            .or_else(differing_peer)
+            .or(active_peer)
+            .or_else(preferred_peer);
+        source.unwrap_or_default().to_owned()
     }
 
     /// Applies the settings of drbd.conf that can change while DRBD runs.
-    fn adjust(&mut self) {
-        let (name, facts) = (self.name(), self.facts);
+    fn adjust_drbd_settings(&mut self) {
+        let (name, facts) = (self.resource_name(), self.facts);
         for change in &facts.differs_offline {
             self.warn(
                 Code::ResourceDiffers,
@@ -99,16 +111,17 @@ impl Planner<'_> {
         }
         let mut settings: Vec<_> = facts.drift.iter().map(|d| d.setting.clone()).collect();
         settings.dedup();
-        // The kernel would wait for suspended writes.
+        // A change of settings would block in the kernel while writes are suspended, so
+        // `running_resource` must refuse that case.
         if !settings.is_empty() && self.running_resource().is_some() {
-            self.step(Action::Adjust { settings }, self.resource.deadlines.drbd);
+            self.add_step(Action::Adjust { settings }, self.resource.deadlines.drbd);
         }
     }
 
     pub(super) fn reload(&mut self) {
-        let name = self.name();
+        let name = self.resource_name();
         let facts = self.facts;
-        self.adjust();
+        self.adjust_drbd_settings();
         for mut finding in facts.unplaced(self.resource) {
             finding.severity = Severity::Warning;
             self.findings.push(finding);
@@ -131,13 +144,15 @@ impl Planner<'_> {
             }
             return;
         };
-        let ours = self.resource.canonical();
-        self.reactivate(ours["hooks"]["activate"] != record.placement["hooks"]["activate"]);
-        let differ = crate::placement::differences(&ours, &record.placement);
-        if differ.is_empty() && !self.steps.is_empty() {
+        let file_placement = self.resource.canonical();
+        self.rerun_activate_hook(
+            file_placement["hooks"]["activate"] != record.placement["hooks"]["activate"],
+        );
+        let differences = crate::placement::differences(&file_placement, &record.placement);
+        if differences.is_empty() && !self.steps.is_empty() {
             return;
         }
-        if differ.is_empty() {
+        if differences.is_empty() {
             self.warn(
                 Code::NothingToDo,
                 &name,
@@ -146,12 +161,13 @@ impl Planner<'_> {
             );
             return;
         }
-        let another = crate::placement::identity_differences(&ours, &record.placement);
-        let rest: Vec<_> = differ
+        let identity_changes =
+            crate::placement::identity_differences(&file_placement, &record.placement);
+        let other_changes: Vec<_> = differences
             .into_iter()
-            .filter(|d| !another.contains(d))
+            .filter(|d| !identity_changes.contains(d))
             .collect();
-        for what in another {
+        for what in identity_changes {
             self.error(
                 Code::PlacementDiffers,
                 &name,
@@ -159,7 +175,7 @@ impl Planner<'_> {
                 "give the new store a resource of its own, or correct the file",
             );
         }
-        for what in rest {
+        for what in other_changes {
             self.warn(
                 Code::PlacementDiffers,
                 &name,
@@ -168,6 +184,6 @@ impl Planner<'_> {
             );
         }
         self.check_startable();
-        self.step(Action::RecordPlacement, QUICK);
+        self.add_step(Action::RecordPlacement, QUICK_STEP_DEADLINE);
     }
 }

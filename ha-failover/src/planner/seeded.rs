@@ -18,20 +18,26 @@ pub(crate) enum Fault {
     Omits(&'static str),
     /// A rollback step is left out.
     DoesNotUndo(&'static str),
-    /// Only the first of several nodes must be confirmed off.
+    /// The plan requires evidence for only the first of several nodes that must be off.
     ProvesOne,
 }
 
-/// Plans with the fault on this thread, until called with `None`.
+/// Makes the planner commit `fault` on this thread, until this is called with `None`.
 pub(crate) fn plan_with(fault: Option<Fault>) {
     FAULT.set(fault);
 }
 
+/// Whether the seeded fault is to ignore errors with this code.
 pub(super) fn ignores(code: Code) -> bool {
     FAULT.get() == Some(Fault::Ignores(code))
 }
 
-pub(super) fn spoil(steps: &mut Vec<Step>, undo: &mut Vec<Undo>, needs: &mut Vec<EvidenceNeed>) {
+/// Removes from a finished plan the step, rollback entry or evidence that the seeded fault omits.
+pub(super) fn apply_fault(
+    steps: &mut Vec<Step>,
+    undo: &mut Vec<Undo>,
+    needs: &mut Vec<EvidenceNeed>,
+) {
     match FAULT.get() {
         Some(Fault::Omits(name)) => steps.retain(|s| s.action.name() != name),
         Some(Fault::DoesNotUndo(name)) => undo.retain(|u| u.action.name() != name),

@@ -1,8 +1,18 @@
-//! Plans `start` and `handover`, for the target node.
+//! Plans `start` and `handover` on the node that becomes active, and the steps that they share with
+//! a takeover.
+//!
+//! Neither request powers a node off, so each must know that no other node can be writing. `start`
+//! promotes only while the peers are connected and none is Primary, or if this replica is ahead and
+//! its peer is off or outdated. A node that rebooted alone is otherwise refused: its disk can look
+//! current although a peer has taken over since. `handover` waits until the source is Secondary. It
+//! also requires that every unreachable replica is off, or is excluded by DRBD's quorum.
+//!
+//! The store is verified and claimed before any container starts. Otherwise containers could write
+//! to the wrong file system, or in an epoch that no record names.
 
 use std::collections::BTreeMap;
 
-use super::{Planner, QUICK, SERVED};
+use super::{Planner, QUICK_STEP_DEADLINE, REQUESTS_EXPLAINING_PRIMARY};
 use crate::base::finding::Code;
 use crate::base::remedy::{Subcommand as Run, advice};
 use crate::model::action::Action;
@@ -13,43 +23,53 @@ use crate::model::replica::Standing;
 use crate::placement::{StartFailed, does_not_answer, listed};
 
 impl Planner<'_> {
-    /// Promote with `promote`, mount, verify, claim, start: the remaining steps, and their undo.
+    /// Adds whichever of these steps remain, with their rollback: promote by the action `promote`,
+    /// mount, verify and claim the store, start the containers.
     ///
-    /// `back` says whether another node can serve if a container does not start here.
-    pub(super) fn serve(&mut self, promote: Option<Action>, takeover: bool, back: bool) {
-        let stay = match self.resource.start_failed {
+    /// `can_fail_back` says whether another node can serve if a container does not start here.
+    /// Unless the placement decides otherwise, a failed start is rolled back only in that case.
+    pub(super) fn start_serving(
+        &mut self,
+        promote: Option<Action>,
+        takeover: bool,
+        can_fail_back: bool,
+    ) {
+        let stays_after_failure = match self.resource.start_failed {
             Some(StartFailed::Stay) => true,
             Some(StartFailed::Undo) => false,
-            None => !back,
+            None => !can_fail_back,
         };
         let facts = self.facts;
         let resource = self.resource;
         let deadlines = &resource.deadlines;
-        // The steps of an interrupted earlier run are undone too, but not the state before it.
+        // The rollback also undoes the steps of an interrupted earlier run, but keeps what was in
+        // place before that run.
         let before = self.before.clone();
         if let Some(action) = promote {
-            self.reversible(action, deadlines.promote);
+            self.add_reversible_step(action, deadlines.promote);
         } else if !before.was_primary {
             self.add_rollback(0, &Action::Promote);
         }
         let mount = Action::Mount {
-            device: self.device(),
+            device: self.store_device(),
             target: resource.mount.clone(),
         };
         if facts.mount.store.is_none() {
-            self.reversible(mount, deadlines.mount);
+            self.add_reversible_step(mount, deadlines.mount);
         } else if !before.was_mounted {
             self.add_rollback(0, &mount);
         }
-        self.in_gap(Action::VerifyStore, QUICK);
-        self.in_gap(Action::CheckContainers, QUICK).stays = stay;
-        let claim = self.steps.len();
-        self.lasts(Irreversible::Epoch);
-        self.in_gap(Action::Claim { takeover }, QUICK);
-        self.activate(stay);
+        self.add_downtime_step(Action::VerifyStore, QUICK_STEP_DEADLINE);
+        self.add_downtime_step(Action::CheckContainers, QUICK_STEP_DEADLINE)
+            .stays = stays_after_failure;
+        let claim_step = self.steps.len();
+        self.mark_irreversible(Irreversible::Epoch);
+        self.add_downtime_step(Action::Claim { takeover }, QUICK_STEP_DEADLINE);
+        self.add_activate_hook(stays_after_failure);
         for container in &resource.containers {
-            // While the store is not mounted this is unknown, and the steps skip such a container.
-            if self.kept_stopped(&container.name) {
+            // Whether a container is kept stopped is unknown while the store is not mounted. The
+            // steps are then planned, and skip such a container when they run.
+            if self.is_kept_stopped(&container.name) {
                 continue;
             }
             let name = container.name.clone();
@@ -63,45 +83,50 @@ impl Planner<'_> {
                 if !before.running.contains(&name) {
                     self.add_rollback(0, &start);
                 }
-            } else if self.frozen(&name, takeover) {
+            } else if self.report_if_frozen(&name, takeover) {
                 continue;
             } else {
-                let step = self.reversible(start, container.start_deadline);
-                step.stays = stay;
+                let step = self.add_reversible_step(start, container.start_deadline);
+                step.stays = stays_after_failure;
                 step.waits_for.clone_from(&waits_for);
-                // Announced before the probe: the probe may come from outside.
+                // The addresses are announced before the health check, which may come from another
+                // host.
                 if !container.addresses.is_empty() {
-                    let step = self.in_gap(Action::Announce { name: name.clone() }, QUICK);
+                    let step = self.add_downtime_step(
+                        Action::Announce { name: name.clone() },
+                        QUICK_STEP_DEADLINE,
+                    );
                     step.optional = true;
                     step.waits_for.clone_from(&waits_for);
                 }
             }
             if container.ready.is_some() {
                 let ready = Action::AwaitReady { name: name.clone() };
-                let step = self.in_gap(ready, container.start_deadline);
-                step.stays = stay;
+                let step = self.add_downtime_step(ready, container.start_deadline);
+                step.stays = stays_after_failure;
                 step.waits_for.clone_from(&waits_for);
             }
             if !running && !container.start_delay.is_zero() && resource.is_awaited(container) {
-                let deadline = container.start_delay.saturating_add(QUICK);
-                let step = self.in_gap(Action::AwaitStartDelay { name }, deadline);
+                let deadline = container.start_delay.saturating_add(QUICK_STEP_DEADLINE);
+                let step = self.add_downtime_step(Action::AwaitStartDelay { name }, deadline);
                 step.optional = true;
                 step.waits_for = waits_for;
             }
         }
         let demotes = self.undo.iter().any(|u| u.action == Action::Demote);
-        // A node that stays Primary, as before, continues to serve.
+        // The rollback records a release, unless it leaves this node Primary and serving as it was
+        // before.
         if demotes || !before.was_serving {
             let claimed_in = facts.ledger.claimed_in.as_deref();
-            let recorded = facts.ledger.serving && claimed_in == Some(&facts.boot_id);
-            let from = if recorded { 0 } else { claim };
-            self.undo(from, Action::RecordReleased, QUICK);
+            let already_claimed = facts.ledger.serving && claimed_in == Some(&facts.boot_id);
+            let from = if already_claimed { 0 } else { claim_step };
+            self.append_to_rollback(from, Action::RecordReleased, QUICK_STEP_DEADLINE);
         }
     }
 
-    /// Whether a container is frozen. Starting does not thaw it, and it does not answer; it does
-    /// not prevent a takeover of the others.
-    pub(super) fn frozen(&mut self, name: &str, takeover: bool) -> bool {
+    /// Reports a frozen container, and returns whether `name` is frozen. A start does not thaw it.
+    /// In a takeover this is only a warning, so that the other containers still start.
+    pub(super) fn report_if_frozen(&mut self, name: &str, takeover: bool) -> bool {
         let facts = self.facts;
         let container = facts.containers.get(name);
         if container.is_none_or(|c| c.state != Some(ContainerState::Frozen)) {
@@ -122,7 +147,7 @@ impl Planner<'_> {
     }
 
     pub(super) fn start(&mut self) {
-        let name = self.name();
+        let name = self.resource_name();
         let facts = self.facts;
         let ledger = &facts.ledger;
         let Some(drbd) = self.running_resource() else {
@@ -135,7 +160,7 @@ impl Planner<'_> {
                 format!("{peer} is Primary and active"),
                 advice!(
                     "{} moves it here",
-                    self.here(Run::Switch).with("--to").with(&facts.node)
+                    self.remedy_here(Run::Switch).with("--to").with(&facts.node)
                 ),
             );
             return;
@@ -150,7 +175,7 @@ impl Planner<'_> {
                     format!("{owner} owns it since epoch {}", ledger.epoch),
                     advice!(
                         "start it there, or switch over with {}",
-                        self.here(Run::Switch).with("--to").with(&facts.node)
+                        self.remedy_here(Run::Switch).with("--to").with(&facts.node)
                     ),
                 );
             }
@@ -159,28 +184,29 @@ impl Planner<'_> {
             } else if let Some(alone) = self.promotion_without_peer() {
                 promote = alone;
             } else if drbd.given_up() || facts.split_brain.is_some() {
-                self.connected(drbd);
+                self.check_all_connected(drbd);
             } else {
-                self.ask_the_others(drbd);
+                self.refuse_start_without_peers(drbd);
             }
         } else {
-            self.primary_with_reason(drbd, &SERVED);
+            self.check_primary_is_recorded(drbd, &REQUESTS_EXPLAINING_PRIMARY);
         }
         self.check_startable();
         // An interrupted demotion may have left only another volume Primary.
-        let partly = drbd.volumes.len() > 1 && facts.mount.store.is_none();
-        let promotes = drbd.role != Role::Primary || partly;
+        let may_be_partly_primary = drbd.volumes.len() > 1 && facts.mount.store.is_none();
+        let promotes = drbd.role != Role::Primary || may_be_partly_primary;
         let is_new_epoch = promote != Action::Promote;
-        self.serve(promotes.then_some(promote), is_new_epoch, false);
-        // Starting one more container is no downtime for those that run.
+        self.start_serving(promotes.then_some(promote), is_new_epoch, false);
+        // If some containers already run, starting the rest does not count as downtime.
         if !self.before.running.is_empty() {
             self.steps.iter_mut().for_each(|step| step.in_gap = false);
         }
     }
 
-    /// How a replica that is ahead starts while its peer is off or outdated. A `start` switches no node off.
+    /// Returns the promotion by which a replica that is ahead starts while its peer is off or
+    /// outdated, or `None` if it may not start alone. A `start` never powers a node off.
     fn promotion_without_peer(&mut self) -> Option<Action> {
-        let (facts, peer) = (self.facts, self.peer());
+        let (facts, peer) = (self.facts, self.peer_names_text());
         let Standing::Ahead { epoch } = facts.replica().standing else {
             return None;
         };
@@ -200,14 +226,14 @@ impl Planner<'_> {
         Some(promote)
     }
 
-    /// Some do not answer, and may have taken over.
-    fn ask_the_others(&mut self, drbd: &Drbd) {
-        let name = self.name();
+    /// Refuses a start because some peers are unreachable and may have taken over.
+    fn refuse_start_without_peers(&mut self, drbd: &Drbd) {
+        let name = self.resource_name();
         let ledger = &self.facts.ledger;
         let apart = drbd.apart();
         let silent = does_not_answer(&apart);
-        let (peer, one) = (listed(&apart), apart.len() < 2);
-        let it = if one { "it" } else { "one of them" };
+        let (peer, is_single) = (listed(&apart), apart.len() < 2);
+        let it = if is_single { "it" } else { "one of them" };
         let evidence = if ledger.serving {
             format!(
                 "this node was active in epoch {} when it failed, and {silent}: {it} may have \
@@ -220,26 +246,26 @@ impl Planner<'_> {
                 ledger.epoch
             )
         };
-        let is_off = if one { "is off" } else { "are off" };
+        let is_off = if is_single { "is off" } else { "are off" };
         self.error(
             Code::AskThePeer,
             &name,
             evidence,
             advice!(
                 "restore {peer} or the link and run {}; if {peer} {is_off} permanently, use `failover takeover {name}`",
-                self.here(Run::Up)
+                self.remedy_here(Run::Up)
             ),
         );
     }
 
-    /// The active node, or that has just released: as shown by DRBD, else from this node's record,
-    /// else the preferred node.
-    fn source(&self, drbd: &Drbd) -> String {
-        let others = self.others();
+    /// Returns the node that hands the store over: the Primary that DRBD shows, or else the owner
+    /// in this node's ledger, or else the preferred peer.
+    fn handover_source(&self, drbd: &Drbd) -> String {
+        let others = self.other_replica_nodes();
         let owner = self.facts.ledger.owner.as_deref();
         let recorded = || owner.filter(|o| others.contains(o));
-        let first = || others.first().copied();
-        let source = drbd.primary_peer().or_else(recorded).or_else(first);
+        let preferred = || others.first().copied();
+        let source = drbd.primary_peer().or_else(recorded).or_else(preferred);
         source.unwrap_or_default().to_owned()
     }
 
@@ -249,16 +275,16 @@ impl Planner<'_> {
         power: &BTreeMap<String, Power>,
         rolls_back: bool,
     ) {
-        let name = self.name();
+        let name = self.resource_name();
         self.compare_placement(peer_placement);
         self.check_startable();
         let Some(drbd) = self.running_resource() else {
             return;
         };
         if drbd.role == Role::Primary {
-            self.primary_with_reason(drbd, &["handover", "takeover"]);
+            self.check_primary_is_recorded(drbd, &["handover", "takeover"]);
             if self.facts.ledger.owner.as_deref() == Some(&self.facts.node)
-                && !self.open_is("handover")
+                && !self.has_interrupted("handover")
             {
                 self.warn(
                     Code::NothingToDo,
@@ -268,14 +294,14 @@ impl Planner<'_> {
                 );
                 return;
             }
-            self.serve(None, false, !rolls_back);
+            self.start_serving(None, false, !rolls_back);
             return;
         }
-        let source = self.source(drbd);
-        self.connected_to(drbd, &[&source]);
+        let source = self.handover_source(drbd);
+        self.check_connected_to(drbd, &[&source]);
         let peer = drbd.peers.get(&source).filter(|p| p.connected());
-        let lost = peer.is_some_and(|p| p.has_lost_its_disks());
-        if lost && drbd.all_disks(Disk::UpToDate) {
+        let source_is_diskless = peer.is_some_and(|p| p.has_lost_its_disks());
+        if source_is_diskless && drbd.all_disks(Disk::UpToDate) {
             self.warn(
                 Code::PeerDiskNotUpToDate,
                 &name,
@@ -283,17 +309,19 @@ impl Planner<'_> {
                 format!("proceed with the switchover, then check the disk of {source}"),
             );
         } else {
-            self.in_sync_with(drbd, &source);
+            self.check_in_sync_with(drbd, &source);
         }
-        let off = self.bystanders(drbd, &source, power);
-        // Then it may be one of those that has served last.
+        let off = self.require_bystanders_off(drbd, &source, power);
+        // With no Primary in sight, a node that is now off may have served last, and may have
+        // writes that both connected nodes lack.
         if !off.is_empty() && drbd.primary_peer().is_none() {
             let takeover = format!("use `failover takeover {name}`");
             let (facts, off) = (self.facts, listed(&off));
-            let by_record = self.resource.has_record();
-            // As after `failover-agent forget --etcd-is-gone`.
-            let not_known = facts.ledger.current.is_none() && facts.resync_ended.is_none();
-            if !self.left_behind(&off, &takeover) && by_record && not_known {
+            let uses_etcd = self.resource.has_record();
+            // A node has no proof that it was current after `failover-agent forget --etcd-is-gone`,
+            // for example.
+            let lacks_proof = facts.ledger.current.is_none() && facts.resync_ended.is_none();
+            if !self.refuse_if_left_behind(&off, &takeover) && uses_etcd && lacks_proof {
                 self.error(
                     Code::DataMayBeStale,
                     &name,
@@ -303,12 +331,13 @@ impl Planner<'_> {
             }
         }
         if drbd.unconfirmed_by(&source).is_some() {
-            // The served data is right.
+            // Blocks are marked as differing, though no verify has found a difference. The source
+            // has served its version of them, so that version is copied here.
             let from = source.clone();
-            self.step(Action::Resync { from }, self.resource.deadlines.sync);
+            self.add_step(Action::Resync { from }, self.resource.deadlines.sync);
         }
         let node = source.clone();
-        self.step(
+        self.add_step(
             Action::AwaitPeerSecondary { node },
             self.resource.deadlines.handover,
         );
@@ -317,7 +346,7 @@ impl Planner<'_> {
         } else {
             Action::PromoteFenced { off }
         };
-        self.serve(Some(promote), false, !rolls_back);
+        self.start_serving(Some(promote), false, !rolls_back);
         if peer.is_some_and(|p| p.role == Role::Secondary) {
             self.warn(
                 Code::PeerNotPrimary,
@@ -328,17 +357,19 @@ impl Planner<'_> {
         }
     }
 
-    /// Nodes with a copy that are not part of a move. Those that do not answer could also serve,
-    /// unless they are off; a switchover switches no node off.
-    fn bystanders(
+    /// Returns the unreachable replicas besides `source` that are off, and makes the plan require
+    /// evidence of that. Any other unreachable replica could be active, and refuses the request,
+    /// because a switchover never powers a node off.
+    fn require_bystanders_off(
         &mut self,
         drbd: &Drbd,
         source: &str,
         power: &BTreeMap<String, Power>,
     ) -> Vec<String> {
-        let name = self.name();
+        let name = self.resource_name();
         let mut off = Vec::new();
-        // A node that is apart from the quorum cannot write.
+        // While the source is Primary with a quorum that excludes the others, an unreachable node
+        // cannot write, and need not be off.
         let copies = self.resource.data_nodes().len();
         let is_quorate = drbd
             .quorum
@@ -347,7 +378,7 @@ impl Planner<'_> {
         if self.resource.by_quorum() && is_quorate && drbd.primary_peer() == Some(source) {
             return off;
         }
-        let others = self.others().into_iter();
+        let others = self.other_replica_nodes().into_iter();
         for node in others.filter(|n| *n != source && !drbd.connected_to(n)) {
             if let (Some(Power::Off), Some(status)) =
                 (power.get(node), self.resource.fence.status_command(node))

@@ -8,14 +8,15 @@ use crate::model::action::Action;
 use crate::model::facts::SnapshotFacts;
 use crate::placement::is_plain_name;
 
-/// Deleting and copying the metadata of a large tree may take long on a busy
-/// disk.
-pub(super) const TREE: Duration = Duration::from_secs(120);
+/// The deadline for steps that copy or delete a container's subvolumes, which may take long on a
+/// busy disk.
+pub(super) const SUBVOLUME_DEADLINE: Duration = Duration::from_secs(120);
 
 impl<'a> Planner<'a> {
-    /// Whether the store is mounted here and can be used.
-    pub(super) fn store_is_here(&mut self) -> bool {
-        let name = self.name();
+    /// Checks the mounted store, and returns whether it is mounted here. Adds an error if it is
+    /// not.
+    pub(super) fn require_mounted_store(&mut self) -> bool {
+        let name = self.resource_name();
         let Some(store) = &self.facts.mount.store else {
             self.error(
                 Code::StoreNotMounted,
@@ -33,11 +34,11 @@ impl<'a> Planner<'a> {
             );
             return false;
         };
-        self.mounted_store(store);
+        self.check_mounted_store(store);
         true
     }
 
-    pub(super) fn kept(&self, container: &str, name: &str) -> Option<&'a SnapshotFacts> {
+    pub(super) fn find_snapshot(&self, container: &str, name: &str) -> Option<&'a SnapshotFacts> {
         self.facts
             .snapshots
             .get(container)?
@@ -45,7 +46,7 @@ impl<'a> Planner<'a> {
             .find(|s| s.name == name)
     }
 
-    pub(super) fn named(&mut self, name: &str) {
+    pub(super) fn check_name_is_valid(&mut self, name: &str) {
         if !is_plain_name(name) {
             self.error(
                 Code::BadName,
@@ -56,13 +57,14 @@ impl<'a> Planner<'a> {
         }
     }
 
-    pub(super) fn must_be_kept(&mut self, container: &str, name: &str) {
-        let known = match self.kept(container, name) {
+    /// Refuses the request unless `container` has a complete snapshot called `name`.
+    pub(super) fn require_complete_snapshot(&mut self, container: &str, name: &str) {
+        let is_complete = match self.find_snapshot(container, name) {
             Some(snapshot) => snapshot.taken.is_some(),
             None => false,
         };
-        if !known {
-            let has: Vec<_> = self
+        if !is_complete {
+            let complete_snapshots: Vec<_> = self
                 .facts
                 .snapshots
                 .get(container)
@@ -76,10 +78,10 @@ impl<'a> Planner<'a> {
                 format!("container {container}"),
                 format!(
                     "it has no snapshot `{name}`; it has {}",
-                    if has.is_empty() {
+                    if complete_snapshots.is_empty() {
                         "none".to_owned()
                     } else {
-                        has.join(", ")
+                        complete_snapshots.join(", ")
                     }
                 ),
                 format!("`failover snapshots {}` lists them", self.resource.name),
@@ -88,8 +90,8 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn snapshot(&mut self, container: &str, name: &str) {
-        self.named(name);
-        if !self.store_is_here() {
+        self.check_name_is_valid(name);
+        if !self.require_mounted_store() {
             return;
         }
         if !self.facts.lxcpath.iter().any(|c| c == container) {
@@ -105,7 +107,7 @@ impl<'a> Planner<'a> {
         }
         if let Some(SnapshotFacts {
             taken: Some(at), ..
-        }) = self.kept(container, name)
+        }) = self.find_snapshot(container, name)
         {
             self.error(
                 Code::SnapshotExists,
@@ -114,21 +116,21 @@ impl<'a> Planner<'a> {
                 "choose another name, or delete that one first",
             );
         }
-        self.step(
+        self.add_step(
             Action::Snapshot {
                 container: container.to_owned(),
                 name: name.to_owned(),
             },
-            TREE,
+            SUBVOLUME_DEADLINE,
         );
     }
 
     pub(super) fn restore_snapshot(&mut self, container: &str, name: &str, into: &str) {
-        self.named(into);
-        if !self.store_is_here() {
+        self.check_name_is_valid(into);
+        if !self.require_mounted_store() {
             return;
         }
-        self.must_be_kept(container, name);
+        self.require_complete_snapshot(container, name);
         if self.facts.lxcpath.iter().any(|c| c == into) {
             self.error(
                 Code::ContainerExists,
@@ -155,31 +157,31 @@ impl<'a> Planner<'a> {
             ),
             "change them before running both containers",
         );
-        self.step(
+        self.add_step(
             Action::RestoreSnapshot {
                 container: container.to_owned(),
                 name: name.to_owned(),
                 into: into.to_owned(),
             },
-            TREE,
+            SUBVOLUME_DEADLINE,
         );
     }
 
     pub(super) fn delete_snapshot(&mut self, container: &str, name: &str) {
-        if !self.store_is_here() {
+        if !self.require_mounted_store() {
             return;
         }
         // An incomplete snapshot may be deleted too.
-        if self.kept(container, name).is_none() {
-            self.must_be_kept(container, name);
+        if self.find_snapshot(container, name).is_none() {
+            self.require_complete_snapshot(container, name);
         }
         self.findings.extend(self.facts.data_in_use(container));
-        self.step(
+        self.add_step(
             Action::DeleteSnapshot {
                 container: container.to_owned(),
                 name: name.to_owned(),
             },
-            TREE,
+            SUBVOLUME_DEADLINE,
         );
     }
 }

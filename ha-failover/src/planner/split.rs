@@ -1,8 +1,15 @@
 //! Plans the end of a split brain, in which two nodes have both written.
+//!
+//! The operator names the victim, whose writes since the split are discarded. The victim must save
+//! its data outside the store before it reconnects, because the resync overwrites the store and no
+//! other node has those writes.
+//!
+//! The victim's plan has no rollback once it stops the service: restarting the containers there
+//! would create two owners again.
 
 use std::path::Path;
 
-use super::{Planner, QUICK};
+use super::{Planner, QUICK_STEP_DEADLINE};
 use crate::base::finding::Code;
 use crate::model::action::Action;
 use crate::model::evidence::Attestation;
@@ -14,7 +21,7 @@ impl Planner<'_> {
         keep: Option<&Path>,
         accept: &Attestation,
     ) {
-        let name = self.name();
+        let name = self.resource_name();
         let facts = self.facts;
         let deadlines = self.resource.deadlines.clone();
         if !self.resource.has_data(victim) {
@@ -59,15 +66,17 @@ impl Planner<'_> {
             );
         }
         if is_victim {
-            self.victim(keep, accept);
+            self.discard_victim_changes(keep, accept);
         } else {
-            self.step(Action::AwaitVictim, deadlines.handover);
-            self.step(Action::RecordSeen, QUICK);
+            self.add_step(Action::AwaitVictim, deadlines.handover);
+            self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
         }
     }
 
-    fn victim(&mut self, keep: Option<&Path>, accept: &Attestation) {
-        let name = self.name();
+    /// Plans the victim's part: stop serving, save the data in `keep`, then reconnect and discard
+    /// the local changes.
+    fn discard_victim_changes(&mut self, keep: Option<&Path>, accept: &Attestation) {
+        let name = self.resource_name();
         let facts = self.facts;
         let deadlines = self.resource.deadlines.clone();
         let Some(keep) = keep else {
@@ -88,36 +97,41 @@ impl Planner<'_> {
             );
         }
         let rescue = self.resource.rescue_mount();
-        // Left by an interrupted run.
+        // An interrupted run may have left the store mounted at the rescue mount point.
         if facts.mount.elsewhere.contains(&rescue) {
-            self.step(Action::Unmount { target: rescue }, deadlines.unmount);
+            self.add_step(Action::Unmount { target: rescue }, deadlines.unmount);
         }
         if facts.mount.store.is_some() {
-            self.holders();
+            self.check_store_holders();
         }
         if facts.mount.store.is_some() || self.is_primary() {
-            self.leave();
+            self.stop_serving();
             self.deactivate_after_stop();
-            // Every undo would create two owners again.
+            // A rollback would make the victim active again, beside the survivor.
             self.undo.clear();
         }
-        let from = self.others().into_iter().map(str::to_owned).collect();
-        self.step(Action::Disconnect { from }, deadlines.drbd);
-        self.step(
+        let from = self
+            .other_replica_nodes()
+            .into_iter()
+            .map(str::to_owned)
+            .collect();
+        self.add_step(Action::Disconnect { from }, deadlines.drbd);
+        self.add_step(
             Action::KeepAside {
                 into: keep.join(&name),
                 accepted: accept.clone(),
             },
             deadlines.sync,
         );
-        self.step(Action::RecordReleased, QUICK);
-        // From the next step on, only this record keeps the node from starting alone on the discarded data.
-        if let [survivor] = self.others()[..] {
+        self.add_step(Action::RecordReleased, QUICK_STEP_DEADLINE);
+        // Once the victim has connected and discarded its data, only the record that the survivor
+        // owns the store keeps the victim from starting alone.
+        if let [survivor] = self.other_replica_nodes()[..] {
             let node = survivor.to_owned();
-            self.step(Action::RecordPeerOwns { node }, QUICK);
+            self.add_step(Action::RecordPeerOwns { node }, QUICK_STEP_DEADLINE);
         }
-        self.step(Action::ConnectDiscarding, deadlines.drbd);
-        self.step(Action::Settle, deadlines.handover);
-        self.step(Action::RecordSeen, QUICK);
+        self.add_step(Action::ConnectDiscarding, deadlines.drbd);
+        self.add_step(Action::Settle, deadlines.handover);
+        self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
     }
 }

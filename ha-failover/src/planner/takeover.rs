@@ -1,8 +1,21 @@
-//! Plans a takeover: serving without the consent of failed nodes.
+//! Plans a takeover, in which this node serves without the consent of the failed nodes.
+//!
+//! Two nodes must never write independently, because the writes of one of them would have to be
+//! discarded. So the plan demands evidence that every lost peer is off, and it is refused while a
+//! live, connected peer is Primary. There are two exceptions, in which the decision is made
+//! elsewhere: an arbiter has granted the ownership, or DRBD's quorum permits the promotion.
+//!
+//! The local replica must have every acknowledged write, or clients would silently get old data.
+//! DRBD's UpToDate does not prove that, so the replica's standing must also be current or ahead.
+//! `--declare-data-current` turns the errors about the local data into warnings. It accepts a loss
+//! of data but never a second owner, so the evidence is still required.
+//!
+//! A rollback reconnects last, after the demotion, so that a returning peer does not connect to a
+//! Primary that is about to step down.
 
 use std::time::Duration;
 
-use super::{Planner, QUICK};
+use super::{Planner, QUICK_STEP_DEADLINE};
 use crate::base::finding::Code;
 use crate::base::human;
 use crate::base::remedy::{Subcommand as Run, advice};
@@ -25,28 +38,28 @@ impl Planner<'_> {
             self.serve_by_quorum();
             return;
         }
-        let name = self.name();
+        let name = self.resource_name();
         let facts = self.facts;
         if let Some(drbd) = &facts.drbd
             && drbd.role == Role::Primary
-            && self.holds_writes(drbd, takeover)
+            && self.writes_wait_for_lost_peer(drbd, takeover)
         {
             self.resume_without_peer(drbd, takeover);
             return;
         }
-        self.fit_to_take_over();
+        self.check_startable_for_takeover();
         let Some(drbd) = self.running_resource() else {
             return;
         };
-        let resuming = self.open_is("takeover");
-        let cut = self.cut_by_takeover(drbd);
+        let resuming = self.has_interrupted("takeover");
+        let disconnected_earlier = self.disconnected_by_earlier_takeover(drbd);
         if drbd.role == Role::Primary {
-            self.primary_with_reason(drbd, &["takeover", "start", "handover"]);
+            self.check_primary_is_recorded(drbd, &["takeover", "start", "handover"]);
             if facts.ledger.owner.as_deref() == Some(&facts.node) && !resuming {
-                let mut others = self.others().into_iter();
+                let mut others = self.other_replica_nodes().into_iter();
                 let attested = |n: &&str| takeover.attest.is_some() && drbd.connected_to(n);
                 if let Some(peer) = others.find(attested).filter(|_| drbd.freezes()) {
-                    self.writes_not_held_yet(peer);
+                    self.refuse_until_io_is_suspended(peer);
                     return;
                 }
                 self.warn(
@@ -58,34 +71,40 @@ impl Planner<'_> {
                 return;
             }
         }
-        let gone = self.gone(drbd, takeover);
+        let lost_peers = self.find_lost_peers(drbd, takeover);
         let declared = takeover.declare_data_current.as_ref();
         if drbd.role != Role::Primary {
-            self.local_data(drbd, declared.is_some(), cut, &gone);
+            self.check_local_data(drbd, declared.is_some(), disconnected_earlier, &lost_peers);
         }
-        self.evidence_of(takeover, &gone);
+        self.require_fence_evidence(takeover, &lost_peers);
         let attested = takeover.attest.is_some();
         let mut promote = None;
-        let left = drbd
+        let surviving_peers = drbd
             .copies()
-            .filter(|(node, _)| !gone.iter().any(|g| g == node));
-        let left: Vec<_> = left.map(|(node, _)| node.to_owned()).collect();
-        // By an earlier run: the undo of this one reconnects what that one disconnected. If it was killed while
-        // reconnecting, it is not known whether it succeeded; reconnecting twice is harmless.
-        let promoted = resuming && drbd.role == Role::Primary && drbd.given_up();
-        let mut disconnect = (cut || promoted).then_some(0);
+            .filter(|(node, _)| !lost_peers.iter().any(|g| g == node));
+        let surviving_peers: Vec<_> = surviving_peers.map(|(node, _)| node.to_owned()).collect();
+        // If an earlier run has promoted this node, this run's rollback must reconnect what that
+        // run disconnected. A run that was killed while reconnecting may have succeeded, but
+        // reconnecting twice is harmless.
+        let promoted_earlier = resuming && drbd.role == Role::Primary && drbd.given_up();
+        let mut disconnect_step = (disconnected_earlier || promoted_earlier).then_some(0);
         if drbd.role != Role::Primary {
-            // The step would wait for a connection that still looks established.
-            let calls = |node: &&String| {
+            // Lost peers are disconnected first, because the promotion would wait for a connection
+            // that still looks established.
+            let needs_disconnect = |node: &&String| {
                 let peer = drbd.peers.get(*node);
                 peer.is_some_and(|p| (attested || p.connected()) && !p.given_up())
             };
-            let from: Vec<_> = gone.iter().filter(calls).cloned().collect();
+            let from: Vec<_> = lost_peers
+                .iter()
+                .filter(needs_disconnect)
+                .cloned()
+                .collect();
             if !from.is_empty() {
-                disconnect = Some(self.steps.len());
-                self.in_gap(Action::Disconnect { from }, self.resource.deadlines.drbd);
+                disconnect_step = Some(self.steps.len());
+                self.add_downtime_step(Action::Disconnect { from }, self.resource.deadlines.drbd);
             }
-            let off = gone;
+            let off = lost_peers;
             promote = Some(match (declared, &takeover.promote_unfenced) {
                 (Some(accepted), _) if !drbd.all_disks(Disk::UpToDate) => {
                     Action::DeclareDataCurrent {
@@ -101,39 +120,41 @@ impl Planner<'_> {
                 _ => Action::PromoteFenced { off },
             });
         }
-        // Without a quorum as well: DRBD takes the other copies for outdated from then on.
+        // A promotion without quorum is as irreversible as a declaration: from then on, DRBD treats
+        // the other replicas as outdated.
         if matches!(
             promote,
             Some(Action::DeclareDataCurrent { .. } | Action::PromoteWithoutQuorum { .. })
         ) {
-            self.lasts(Irreversible::DeclaredCurrent);
+            self.mark_irreversible(Irreversible::DeclaredCurrent);
         }
-        self.serve(promote, true, false);
-        if let Some(from) = disconnect {
-            // Last: a returning peer must not connect to a Primary that is about to release.
-            self.undo(from, Action::Connect, self.resource.deadlines.drbd);
+        self.start_serving(promote, true, false);
+        if let Some(from) = disconnect_step {
+            // The rollback reconnects last: a returning peer must not connect to a Primary that is
+            // about to step down.
+            self.append_to_rollback(from, Action::Connect, self.resource.deadlines.drbd);
         }
-        if drbd.given_up() || disconnect.is_some() {
-            self.afterwards(Action::Connect, self.resource.deadlines.drbd);
+        if drbd.given_up() || disconnect_step.is_some() {
+            self.add_followup_step(Action::Connect, self.resource.deadlines.drbd);
         }
-        // The last writes of the lost node may be on only some of the remaining disks. The served data is sent to all
-        // of them, before this node may be lost as well.
-        for node in left {
+        // The last writes of the lost node may have reached only some of the surviving disks. This
+        // node sends the data that it serves to all of them now, in case it is lost as well.
+        for node in surviving_peers {
             if drbd.unconfirmed_by(&node).is_some() {
-                self.afterwards(Action::ResyncPeer { node }, self.resource.deadlines.sync);
+                self.add_followup_step(Action::ResyncPeer { node }, self.resource.deadlines.sync);
             }
         }
     }
 
-    /// An arbiter has made this node the owner, and the agent has made it Primary: the store and
-    /// the containers are left.
+    /// Plans the rest of a takeover that an arbiter has granted. The agent has already made this
+    /// node Primary, so only the store and the containers remain to be started.
     fn serve_granted(&mut self, requested: bool) {
-        self.fit_to_take_over();
+        self.check_startable_for_takeover();
         let Some(drbd) = self.running_resource() else {
             return;
         };
         if drbd.role != Role::Primary {
-            let name = self.name();
+            let name = self.resource_name();
             self.error(
                 Code::NotPrimary,
                 &name,
@@ -142,23 +163,23 @@ impl Planner<'_> {
             );
             return;
         }
-        self.serve(None, true, requested);
+        self.start_serving(None, true, requested);
     }
 
-    /// DRBD makes only a node with quorum Primary. So the promotion itself is the evidence, and the
-    /// only one needed.
+    /// Plans a takeover under the quorum engine. DRBD promotes only a node that has quorum, so the
+    /// promotion itself is the evidence, and no node needs to be fenced.
     fn serve_by_quorum(&mut self) {
-        self.fit_to_take_over();
+        self.check_startable_for_takeover();
         let Some(drbd) = self.running_resource() else {
             return;
         };
-        let name = self.name();
+        let name = self.resource_name();
         if let Some(peer) = drbd.primary_peer() {
             self.error(
                 Code::PeerPrimary,
                 &name,
                 format!("{peer} is Primary and active"),
-                advice!("{} moves it", self.here(Run::Switch)),
+                advice!("{} moves it", self.remedy_here(Run::Switch)),
             );
         }
         if drbd.quorum.is_none() {
@@ -175,40 +196,43 @@ impl Planner<'_> {
                 format!("restore {} or the links", listed(&apart)),
             );
         }
-        // Also where it is Primary already, after an interruption: the evidence is obtained anew.
-        self.serve(Some(Action::PromoteQuorate), true, false);
+        // The promotion is repeated even if an interrupted run left this node Primary, because it
+        // proves that the node has quorum now.
+        self.start_serving(Some(Action::PromoteQuorate), true, false);
     }
 
-    /// Adds a step while the service runs: nothing is rolled back because of it, and its failure is
-    /// reported.
-    fn afterwards(&mut self, action: Action, deadline: Duration) {
+    /// Adds a step that runs once the service is up. Its failure is reported, and causes no
+    /// rollback.
+    fn add_followup_step(&mut self, action: Action, deadline: Duration) {
         let mut step = Step::new(action, deadline);
         step.optional = true;
         step.stays = true;
         self.steps.push(step);
     }
 
-    /// Whether writes of this node, which is Primary, wait for a failed node: the kernel suspends
-    /// them, or they are sent to a node that is off, which the kernel has not noticed yet. In the
-    /// second case, with a policy that does not suspend writes, they continue without help.
-    fn holds_writes(&self, drbd: &Drbd, takeover: &Takeover) -> bool {
-        let mut others = self.others().into_iter();
-        let unnoticed = others.any(|n| drbd.connected_to(n) && takeover.knows_off(n));
-        let owner = self.facts.ledger.owner.as_deref() == Some(&self.facts.node);
-        let serves = owner && !self.open_is("takeover");
+    /// Whether the writes of this Primary wait for a failed peer. Either the kernel has suspended
+    /// them, or it sends them to a peer that is off without having noticed that yet. The second
+    /// case does not count on an active node whose fencing policy never suspends writes, because
+    /// its writes continue by themselves.
+    fn writes_wait_for_lost_peer(&self, drbd: &Drbd, takeover: &Takeover) -> bool {
+        let mut others = self.other_replica_nodes().into_iter();
+        let has_unnoticed_loss = others.any(|n| drbd.connected_to(n) && takeover.knows_off(n));
+        let is_owner = self.facts.ledger.owner.as_deref() == Some(&self.facts.node);
+        let is_active = is_owner && !self.has_interrupted("takeover");
         (drbd.suspended_for_fencing && !drbd.connected())
-            || (unnoticed && (drbd.freezes() || !serves))
+            || (has_unnoticed_loss && (drbd.freezes() || !is_active))
     }
 
-    /// This node serves, has lost a peer, and the kernel suspends its writes until the peer is
-    /// confirmed off. If the kernel has not noticed the loss, this does not wait for it.
+    /// Plans the resumption of I/O on a Primary that has lost a peer. The kernel suspends its
+    /// writes until the peer is confirmed off. If the kernel has not noticed the loss yet, the plan
+    /// disconnects the peer instead of waiting.
     fn resume_without_peer(&mut self, drbd: &Drbd, takeover: &Takeover) {
         let node = &self.facts.node;
-        let name = self.name();
-        self.primary_with_reason(drbd, super::SERVED.as_slice());
-        let gone = self.gone(drbd, takeover);
-        let peer = listed(&gone);
-        self.evidence_of(takeover, &gone);
+        let name = self.resource_name();
+        self.check_primary_is_recorded(drbd, super::REQUESTS_EXPLAINING_PRIMARY.as_slice());
+        let lost_peers = self.find_lost_peers(drbd, takeover);
+        let peer = listed(&lost_peers);
+        self.require_fence_evidence(takeover, &lost_peers);
         if !drbd.all_disks(Disk::UpToDate) {
             self.error(
                 Code::DiskNotUpToDate,
@@ -228,12 +252,12 @@ impl Planner<'_> {
                 "resolve the other reason first",
             );
         }
-        let is_gone = |name: &str| gone.iter().any(|g| g == name);
-        let left = drbd.copies().filter(|(name, _)| !is_gone(name)).count();
-        let alone = if left == 0 {
+        let is_lost = |name: &str| lost_peers.iter().any(|g| g == name);
+        let surviving_peers = drbd.copies().filter(|(name, _)| !is_lost(name)).count();
+        let alone = if surviving_peers == 0 {
             "this node's disk alone".to_owned()
         } else {
-            format!("{} disks", left + 1)
+            format!("{} disks", surviving_peers + 1)
         };
         self.warn(
             Code::WeakPromise,
@@ -242,49 +266,62 @@ impl Planner<'_> {
             format!("`failover wait-sync {name}` waits for that"),
         );
         let deadline = self.resource.deadlines.drbd;
-        let unnoticed = gone.iter().filter(|n| drbd.connected_to(n));
+        let unnoticed = lost_peers.iter().filter(|n| drbd.connected_to(n));
         let from: Vec<_> = unnoticed.cloned().collect();
-        let cut = !from.is_empty();
-        if cut {
-            self.undo(self.steps.len(), Action::Connect, deadline);
-            self.in_gap(Action::Disconnect { from }, deadline);
+        let disconnects = !from.is_empty();
+        if disconnects {
+            self.append_to_rollback(self.steps.len(), Action::Connect, deadline);
+            self.add_downtime_step(Action::Disconnect { from }, deadline);
         }
-        self.lasts(Irreversible::Writes);
-        self.in_gap(Action::ResumeIo { off: gone }, deadline);
+        self.mark_irreversible(Irreversible::Writes);
+        self.add_downtime_step(Action::ResumeIo { off: lost_peers }, deadline);
         let facts = self.facts;
-        let whole = facts.mount.store.is_some()
+        let is_fully_serving = facts.mount.store.is_some()
             && facts.ledger.owner.as_deref() == Some(&facts.node)
             && facts
                 .containers
                 .values()
                 .all(|container| !container.is_down());
-        if whole {
-            self.step(Action::RecordSeen, QUICK);
+        if is_fully_serving {
+            self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
         } else {
-            // Promoted by an interrupted operation: it does not serve yet.
-            self.fit_to_take_over();
-            self.serve(None, true, false);
+            // An interrupted operation has promoted this node, but has not brought the whole
+            // service up.
+            self.check_startable_for_takeover();
+            self.start_serving(None, true, false);
         }
-        if cut || self.cut_by_takeover(drbd) {
-            self.afterwards(Action::Connect, self.resource.deadlines.drbd);
+        if disconnects || self.disconnected_by_earlier_takeover(drbd) {
+            self.add_followup_step(Action::Connect, self.resource.deadlines.drbd);
         }
     }
 
-    /// Whether the connection is missing because the continued takeover has cut it, in this boot.
-    fn cut_by_takeover(&self, drbd: &Drbd) -> bool {
+    /// Whether a connection is StandAlone because the interrupted takeover that this run continues
+    /// has disconnected it, in this boot.
+    fn disconnected_by_earlier_takeover(&self, drbd: &Drbd) -> bool {
         let facts = self.facts;
-        let open = facts.open.as_ref().filter(|_| self.open_is("takeover"));
+        let open = facts
+            .open
+            .as_ref()
+            .filter(|_| self.has_interrupted("takeover"));
         drbd.given_up()
             && open.is_some_and(|open| open.before.disconnected && open.boot_id == facts.boot_id)
     }
 
-    /// Problems of single containers are only warnings: the others can serve.
-    fn fit_to_take_over(&mut self) {
-        let store = self.resource.volume;
-        for (number, volume) in self.facts.conf.volumes.iter().filter(|(n, _)| **n != store) {
+    /// Checks that the store and the containers can start here. A problem of a single container is
+    /// only a warning, because the others can still serve, unless the placement demands a rollback
+    /// after a failed start.
+    fn check_startable_for_takeover(&mut self) {
+        let store_volume = self.resource.volume;
+        for (number, volume) in self
+            .facts
+            .conf
+            .volumes
+            .iter()
+            .filter(|(n, _)| **n != store_volume)
+        {
             self.warn(
                 Code::VolumeNotPlaced,
-                format!("volume {number} of {}", self.name()),
+                format!("volume {number} of {}", self.resource_name()),
                 "it is promoted with the store, but not mounted",
                 format!(
                     "if a container uses its data, mount {} and restart that container",
@@ -292,23 +329,23 @@ impl Planner<'_> {
                 ),
             );
         }
-        let before = self.findings.len();
+        let first_new_finding = self.findings.len();
         self.check_startable();
         if self.resource.start_failed == Some(StartFailed::Undo) {
             return;
         }
-        for finding in &mut self.findings[before..] {
+        for finding in &mut self.findings[first_new_finding..] {
             if finding.blocks() == Blocks::Container {
                 finding.severity = crate::base::finding::Severity::Warning;
             }
         }
     }
 
-    /// This node serves and its peer is off, but DRBD has not noticed: no writes are suspended yet
-    /// that could be resumed.
-    fn writes_not_held_yet(&mut self, peer: &str) {
-        let name = self.name();
-        let within = self.notices_within();
+    /// Refuses an attested takeover on the active node while DRBD still shows `peer` as connected.
+    /// No writes are suspended yet, so there are none to resume.
+    fn refuse_until_io_is_suspended(&mut self, peer: &str) {
+        let name = self.resource_name();
+        let within = self.detection_time_text();
         self.error(
             Code::PeerConnected,
             &name,
@@ -320,7 +357,9 @@ impl Planner<'_> {
         );
     }
 
-    fn notices_within(&self) -> String {
+    /// Returns " within N s", the time that DRBD needs to notice a dead peer, for use in a message.
+    /// The text is empty if that time is unknown.
+    fn detection_time_text(&self) -> String {
         let in_effect = self.facts.drbd.as_ref().and_then(|d| d.notices_within);
         let notices = in_effect.or(self.facts.conf.notices_within);
         notices.map_or_else(String::new, |time| {
@@ -328,16 +367,17 @@ impl Planner<'_> {
         })
     }
 
-    /// The nodes that cannot consent: not connected, or connected only because DRBD has not noticed
-    /// yet that they are off. A live node may be connected if it is Secondary and another node is
-    /// lost.
-    fn gone(&mut self, drbd: &Drbd, takeover: &Takeover) -> Vec<String> {
-        let name = self.name();
-        let mut gone = Vec::new();
+    /// Returns the peers that cannot consent to the takeover: those that are disconnected, and
+    /// those that are off although DRBD still shows them as connected.
+    ///
+    /// A live, connected peer refuses the takeover if it is Primary, or if no peer is lost at all.
+    fn find_lost_peers(&mut self, drbd: &Drbd, takeover: &Takeover) -> Vec<String> {
+        let name = self.resource_name();
+        let mut lost = Vec::new();
         let mut alive = Vec::new();
-        for node in self.others() {
+        for node in self.other_replica_nodes() {
             if !drbd.connected_to(node) {
-                gone.push(node.to_owned());
+                lost.push(node.to_owned());
             } else if takeover.were_apart.contains(node) {
                 self.error(
                     Code::LinkCameBack,
@@ -349,21 +389,22 @@ impl Planner<'_> {
                         self.facts.node
                     ),
                 );
-                gone.push(node.to_owned());
+                lost.push(node.to_owned());
             } else if takeover.knows_off(node) {
-                gone.push(node.to_owned());
+                lost.push(node.to_owned());
             } else {
                 alive.push(node);
             }
         }
-        let within = self.notices_within();
+        let within = self.detection_time_text();
         let role = |node: &str| drbd.peers.get(node).map_or(Role::Unknown, |p| p.role);
-        let serves = alive.iter().find(|n| role(n) == Role::Primary);
-        // All are connected: there is no node to take over from, unless this one has become Primary before they returned.
-        let nobody_lost = gone.is_empty() && drbd.role != Role::Primary;
-        let in_the_way = serves.or_else(|| alive.first().filter(|_| nobody_lost));
-        let Some(peer) = in_the_way else {
-            return gone;
+        let live_primary = alive.iter().find(|n| role(n) == Role::Primary);
+        // With all peers connected there is no node to take over from, unless this node became
+        // Primary before they returned.
+        let nobody_lost = lost.is_empty() && drbd.role != Role::Primary;
+        let blocking_peer = live_primary.or_else(|| alive.first().filter(|_| nobody_lost));
+        let Some(peer) = blocking_peer else {
+            return lost;
         };
         self.error(
             Code::PeerConnected,
@@ -375,7 +416,7 @@ impl Planner<'_> {
                 self.facts.node
             ),
         );
-        if serves.is_some() {
+        if live_primary.is_some() {
             self.error(
                 Code::PeerPrimary,
                 &name,
@@ -383,13 +424,14 @@ impl Planner<'_> {
                 "two active nodes would cause a split brain",
             );
         }
-        gone
+        lost
     }
 
-    /// How to prove that these nodes are off.
-    fn evidence_of(&mut self, takeover: &Takeover, gone: &[String]) {
-        let name = self.name();
-        for node in gone {
+    /// Makes the plan require evidence that each lost peer is off, from the operator's attestation
+    /// or else from the fence device.
+    fn require_fence_evidence(&mut self, takeover: &Takeover, lost_peers: &[String]) {
+        let name = self.resource_name();
+        for node in lost_peers {
             if let Some(text) = &takeover.attest {
                 self.warn(
                     Code::AttestedOnly,
@@ -397,7 +439,7 @@ impl Planner<'_> {
                     format!("only attested to be off: {text}"),
                     "a wrong attestation causes a split brain and data loss; prefer fencing",
                 );
-                self.needs(node, format!("attested {text}"));
+                self.add_evidence_need(node, format!("attested {text}"));
                 continue;
             }
             let from =
@@ -433,13 +475,13 @@ impl Planner<'_> {
                 _ => {}
             }
             if takeover.power.get(node) != Some(&Power::Off) {
-                self.lasts(Irreversible::PeerOff { node: node.clone() });
+                self.mark_irreversible(Irreversible::PeerOff { node: node.clone() });
             }
-            self.needs(node, format!("{from}, then read back"));
+            self.add_evidence_need(node, format!("{from}, then read back"));
         }
     }
 
-    fn needs(&mut self, node: &str, from: String) {
+    fn add_evidence_need(&mut self, node: &str, from: String) {
         self.evidence.push(EvidenceNeed {
             node: node.to_owned(),
             from,
@@ -447,14 +489,21 @@ impl Planner<'_> {
         });
     }
 
-    /// Checks whether the local data may be served without asking the peer.
-    fn local_data(&mut self, drbd: &Drbd, declared: bool, cut: bool, gone: &[String]) {
+    /// Checks whether the local data may be served without asking the peer. With `declared`, the
+    /// operator has accepted a loss of data, and the errors become warnings.
+    fn check_local_data(
+        &mut self,
+        drbd: &Drbd,
+        declared: bool,
+        disconnected_earlier: bool,
+        lost_peers: &[String],
+    ) {
         let node = &self.facts.node;
-        let name = self.name();
-        let peer = if gone.is_empty() {
-            self.peer()
+        let name = self.resource_name();
+        let peer = if lost_peers.is_empty() {
+            self.peer_names_text()
         } else {
-            listed(gone)
+            listed(lost_peers)
         };
         let facts = self.facts;
         let accept = format!(
@@ -471,7 +520,7 @@ impl Planner<'_> {
             let disks = || drbd.volumes.values().map(|v| v.disk);
             let replicas_left = drbd
                 .copies()
-                .any(|(name, p)| p.connected() && !gone.iter().any(|g| g == name));
+                .any(|(name, p)| p.connected() && !lost_peers.iter().any(|g| g == name));
             let elsewhere = "use a node with an UpToDate replica";
             let (detail, remedy) = if disks().any(Disk::is_lost) {
                 (
@@ -512,10 +561,11 @@ impl Planner<'_> {
                 format!("{peer} is not resynced while this replica may be damaged; see `failover status {name}` afterwards"),
             );
         }
-        // A damaged node drops the connection itself, when it refuses the resync.
+        // StandAlone does not suggest a split brain on a node with a verdict of damage: that node
+        // drops the connection itself when it refuses a resync.
         if facts.replica().standing == Standing::Diverged {
-            self.split_brain();
-        } else if drbd.given_up() && !cut && facts.damaged.is_none() {
+            self.report_split_brain();
+        } else if drbd.given_up() && !disconnected_earlier && facts.damaged.is_none() {
             self.error(
                 Code::SplitBrainSuspected,
                 &name,
@@ -525,16 +575,18 @@ impl Planner<'_> {
                 ),
                 advice!(
                     "if it was only disconnected, run {} first, then retry; otherwise compare both nodes; to override: {accept}",
-                    self.here(Run::Up)
+                    self.remedy_here(Run::Up)
                 ),
             );
         }
-        // Without an attached disk, no record says what it holds.
+        // Without an attached disk, the replica's standing is meaningful only if a record already
+        // marks it as outdated.
         if drbd.attached() || facts.outdated.is_some() {
-            self.freshness(drbd, &peer, &accept);
+            self.check_data_is_current(drbd, &peer, &accept);
         }
         if declared {
-            // The explicitly accepted risk turns these into warnings; the operator's statement is in the journal.
+            // The operator has accepted the risk, so the errors about the local data become
+            // warnings. The operation journal keeps the operator's statement.
             for finding in &mut self.findings[findings_before..] {
                 finding.severity = crate::base::finding::Severity::Warning;
                 finding.replace_remedy("accepted by the operator");
@@ -542,9 +594,10 @@ impl Planner<'_> {
         }
     }
 
-    /// Refuses if an arbiter has let `peer` go on without this node, or may have. Returns whether
-    /// it does.
-    pub(super) fn left_behind(&mut self, peer: &str, otherwise: &str) -> bool {
+    /// Refuses the request if `peer` has continued without this node, or may have: a record says
+    /// so, the agent's record is unread, or the last resync is unconfirmed. Returns whether it
+    /// refused. `otherwise` is the remedy for the case that the peer's disk is lost.
+    pub(super) fn refuse_if_left_behind(&mut self, peer: &str, otherwise: &str) -> bool {
         let evidence = match self.facts.replica().standing {
             Standing::Behind(Behind::Recorded(record)) => format!(
                 "{peer} continued without this node, and acknowledged writes that are missing \
@@ -561,16 +614,16 @@ impl Planner<'_> {
         };
         let remedy =
             format!("connect to {peer} if its disk can still be read; otherwise {otherwise}");
-        self.error(Code::DataMayBeStale, self.name(), evidence, remedy);
+        self.error(Code::DataMayBeStale, self.resource_name(), evidence, remedy);
         true
     }
 
     /// Checks whether the local data is known to contain everything that the peer acknowledged.
-    fn freshness(&mut self, drbd: &Drbd, peer: &str, accept: &str) {
+    fn check_data_is_current(&mut self, drbd: &Drbd, peer: &str, accept: &str) {
         let node = &self.facts.node;
-        let name = self.name();
+        let name = self.resource_name();
         let facts = self.facts;
-        if self.left_behind(peer, accept) {
+        if self.refuse_if_left_behind(peer, accept) {
             return;
         }
         let replica = facts.replica();
@@ -615,7 +668,8 @@ impl Planner<'_> {
                  are disconnected"
                 ),
             ),
-            // The state of the disk, or the split brain, is reported already.
+            // The remaining standings with a proof are a stale disk and a split brain, which
+            // `check_local_data` has already reported.
             _ if replica.proof.is_some() => {}
             _ => self.error(
                 Code::DataMayBeStale,
@@ -632,7 +686,7 @@ impl Planner<'_> {
     pub(super) fn warn_of_lead(&mut self, peer: &str, epoch: u64) {
         self.warn(
             Code::DataSeenCurrent,
-            self.name(),
+            self.resource_name(),
             format!(
                 "the replica on {} has been ahead of {peer} since epoch {epoch}",
                 self.facts.node

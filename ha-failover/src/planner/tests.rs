@@ -69,29 +69,29 @@ fn handover() -> Request {
 
 fn takeover() -> Request {
     Request::Takeover(Takeover {
-        power: all(&Power::Off),
+        power: all_nodes_with_power(&Power::Off),
         ..Takeover::default()
     })
 }
 
-/// The power state of the other node, for either node.
-fn all(power: &Power) -> BTreeMap<String, Power> {
+/// Reports the same power state for both nodes, so that it applies to whichever is the peer.
+fn all_nodes_with_power(power: &Power) -> BTreeMap<String, Power> {
     let names = ["node1", "node2"].into_iter();
     names.map(|n| (n.to_owned(), power.clone())).collect()
 }
 
-/// node2 after the loss of node1: not connected, its own data up to date.
+/// The facts of node2 after the loss of node1: it is disconnected, and its own data is up to date.
 fn survivor() -> Facts {
     let mut facts = healthy("node2");
-    lost(&mut facts);
+    lose_peer(&mut facts);
     facts
 }
 
-/// The other node does not answer.
-fn lost(facts: &mut Facts) {
+/// Changes the facts so that the peer is unreachable.
+fn lose_peer(facts: &mut Facts) {
     peer(facts).link = Some(Link::Connecting);
     peer(facts).role = Role::Unknown;
-    copy(facts).disk = Disk::Unknown;
+    peer_volume(facts).disk = Disk::Unknown;
 }
 
 fn drbd(facts: &mut Facts) -> &mut Drbd {
@@ -102,16 +102,16 @@ fn volume(facts: &mut Facts) -> &mut VolumeFacts {
     drbd(facts).volumes.get_mut(&0).unwrap()
 }
 
-/// The other node, and its disk.
+/// The facts about the only peer.
 fn peer(facts: &mut Facts) -> &mut PeerFacts {
     drbd(facts).peers.values_mut().next().unwrap()
 }
 
-fn copy(facts: &mut Facts) -> &mut PeerVolume {
+fn peer_volume(facts: &mut Facts) -> &mut PeerVolume {
     peer(facts).volumes.get_mut(&0).unwrap()
 }
 
-type Change = fn(&mut Facts);
+type FactsChange = fn(&mut Facts);
 type StoreChange = fn(&mut StoreMount);
 
 #[test]
@@ -138,7 +138,7 @@ fn only_what_has_ended_is_started_again() {
 
 #[test]
 fn a_release_is_refused_before_anything_stops() {
-    let cases: &[(Code, Change)] = &[
+    let cases: &[(Code, FactsChange)] = &[
         (Code::NotPrivileged, |f| f.privileged = false),
         (Code::NodeNotInPlacement, |f| f.node = "node9".into()),
         (Code::ModuleNotLoaded, |f| f.module.loaded = false),
@@ -161,12 +161,14 @@ fn a_release_is_refused_before_anything_stops() {
             volume(f).disk = Disk::Inconsistent
         }),
         (Code::PeerDiskNotUpToDate, |f| {
-            copy(f).disk = Disk::Inconsistent
+            peer_volume(f).disk = Disk::Inconsistent
         }),
         (Code::ResyncRunning, |f| {
-            copy(f).replication = Replication::Busy
+            peer_volume(f).replication = Replication::Busy
         }),
-        (Code::OutOfSync, |f| copy(f).out_of_sync_kib = Some(128)),
+        (Code::OutOfSync, |f| {
+            peer_volume(f).out_of_sync_kib = Some(128)
+        }),
         (Code::MountHeld, |f| {
             f.mount.holders.push("process 7 (sh)".into())
         }),
@@ -203,7 +205,7 @@ fn a_release_is_refused_before_anything_stops() {
 /// `up` would refuse a disk without metadata.
 #[test]
 fn what_is_new_is_prepared_first() {
-    let changes: [Change; 2] = [|f| f.module.loaded = false, |f| f.drbd = None];
+    let changes: [FactsChange; 2] = [|f| f.module.loaded = false, |f| f.drbd = None];
     for change in changes {
         let mut facts = healthy("node1");
         change(&mut facts);
@@ -220,7 +222,8 @@ fn what_is_new_is_prepared_first() {
     }
 }
 
-/// The peer may be back, off, or serving after a false statement: there is a solution for each case.
+/// The peer may be back, off, or serving after a false attestation. The refusal names a remedy for
+/// each case.
 #[test]
 fn held_writes_have_a_way_on() {
     let mut facts = healthy("node1");
@@ -229,16 +232,16 @@ fn held_writes_have_a_way_on() {
     drbd(&mut facts).suspended_for_fencing = true;
     let refusal = plan(&facts, &resource(), &Request::Stop).unwrap_err();
     let text = refusal.to_string();
-    for way in [
+    for remedy in [
         "restore node2",
         "`failover takeover r0`",
         "--fail-held-writes",
     ] {
-        assert!(text.contains(way), "{text}");
+        assert!(text.contains(remedy), "{text}");
     }
 }
 
-/// If nothing of it is in the kernel it is stopped, and `up` is not needed for that.
+/// A resource that is not configured in the kernel counts as stopped, without a prior `up`.
 #[test]
 fn what_is_not_there_is_stopped() {
     let mut facts = healthy("node1");
@@ -259,7 +262,7 @@ fn what_is_not_there_is_stopped() {
 
 #[test]
 fn a_handover_is_refused_where_it_could_not_serve() {
-    let cases: &[(Code, Change)] = &[
+    let cases: &[(Code, FactsChange)] = &[
         (Code::MountPointMissing, |f| f.mount.point_exists = false),
         (Code::MountPointNotEmpty, |f| {
             f.mount.point_has_entries = true
@@ -333,7 +336,7 @@ fn a_frozen_container_is_not_started() {
             .contains("lxc-unfreeze -P /srv/store1/containers -n web"),
         "{refused}"
     );
-    // It does not prevent a takeover of the others, and no step waits for it.
+    // A frozen container does not prevent a takeover of the others, and no step waits for it.
     let plan = plan(&frozen(survivor()), &resource(), &takeover()).unwrap();
     assert!(
         plan.findings.iter().any(|f| f.code == Code::ContainerState),
@@ -346,7 +349,7 @@ fn a_frozen_container_is_not_started() {
 #[test]
 fn a_takeover_wants_good_data_and_a_dead_peer() {
     assert_eq!(errors(&survivor(), &takeover()), []);
-    let cases: &[(Code, Change)] = &[
+    let cases: &[(Code, FactsChange)] = &[
         (Code::DiskNotUpToDate, |f| volume(f).disk = Disk::Consistent),
         (Code::DiskNotUpToDate, |f| volume(f).disk = Disk::Outdated),
         (Code::DiskNotUpToDate, |f| {
@@ -366,16 +369,16 @@ fn a_takeover_wants_good_data_and_a_dead_peer() {
         change(&mut facts);
         assert_eq!(errors(&facts, &takeover()), [*code], "{code}");
     }
-    // Alive according to DRBD, although the operator's statement says otherwise; dead according to the fence agent,
-    // although DRBD has not noticed yet.
+    // An attestation does not overrule DRBD, which shows the peer as connected. A fence agent's
+    // report does, because DRBD may not have noticed the loss yet.
     let attested = Request::Takeover(Takeover {
         attest: Some(Attestation::new("me: I believe so").unwrap()),
         ..Takeover::default()
     });
-    let told = errors(&healthy("node2"), &attested);
-    assert_eq!(told, [Code::PeerConnected, Code::PeerPrimary]);
+    let reported = errors(&healthy("node2"), &attested);
+    assert_eq!(reported, [Code::PeerConnected, Code::PeerPrimary]);
     assert_eq!(errors(&healthy("node2"), &takeover()), []);
-    // Without a fence agent only a statement is possible.
+    // Without a fence agent, a takeover needs an attestation.
     let mut resource = resource();
     resource.fence = Fence::Operator;
     let refusal = plan(&survivor(), &resource, &takeover()).unwrap_err();
@@ -399,25 +402,25 @@ fn only_a_takeover_that_came_far_excuses_a_connection_given_up() {
         },
         boot_id: facts.boot_id.clone(),
     };
-    let told = |facts: &mut Facts, open: &OpenOperation| {
+    let reported = |facts: &mut Facts, open: &OpenOperation| {
         facts.open = Some(open.clone());
         errors(facts, &takeover())
     };
-    assert_eq!(told(&mut facts, &open), []);
+    assert_eq!(reported(&mut facts, &open), []);
     let rerun = plan(&facts, &resource(), &takeover()).unwrap();
     let undo: Vec<_> = rerun.undo.iter().map(|u| u.action.name()).collect();
     assert_eq!(undo.last(), Some(&"connect"), "{rerun}");
     assert!(rerun.before.disconnected);
-    // It did not get that far, or another operation has connected since.
+    // The interrupted takeover had not disconnected yet, or another operation has connected since.
     open.before.disconnected = false;
-    assert_eq!(told(&mut facts, &open), [Code::SplitBrainSuspected]);
+    assert_eq!(reported(&mut facts, &open), [Code::SplitBrainSuspected]);
     open.before.disconnected = true;
     open.boot_id = "the one before".into();
-    assert_eq!(told(&mut facts, &open), [Code::SplitBrainSuspected]);
-    // DRBD's report counts for more than the start of a resync.
+    assert_eq!(reported(&mut facts, &open), [Code::SplitBrainSuspected]);
+    // A reported split brain refuses the rerun, even though the takeover itself had disconnected.
     open.boot_id.clone_from(&facts.boot_id);
     facts.split_brain = Some("told".into());
-    assert_eq!(told(&mut facts, &open), [Code::SplitBrain]);
+    assert_eq!(reported(&mut facts, &open), [Code::SplitBrain]);
 }
 
 #[test]
@@ -441,7 +444,7 @@ fn files_that_are_broken_keep_nobody_from_stopping() {
         remedy: None,
         damaged: false,
     };
-    let broken: &[(Code, Change)] = &[
+    let broken: &[(Code, FactsChange)] = &[
         (Code::DrbdConfUnusable, |f| {
             f.conf = Conf::default();
             f.conf.problem = Some(ConfProblem::Unusable(
@@ -475,9 +478,9 @@ fn files_that_are_broken_keep_nobody_from_stopping() {
                 drbd(&mut facts).role = Role::Secondary;
             }
             let plan = plan(&facts, &resource(), &request).unwrap();
-            let told: Vec<_> = plan.findings.iter().map(|f| f.code).collect();
-            assert!(told.contains(code), "{code}: {plan}");
-            // The undo needs the device too.
+            let reported: Vec<_> = plan.findings.iter().map(|f| f.code).collect();
+            assert!(reported.contains(code), "{code}: {plan}");
+            // The rollback must find the device to mount even though drbd.conf is broken.
             let device = |a: &Action| match a {
                 Action::Mount { device, .. } => Some(device.clone()),
                 _ => None,
@@ -515,11 +518,11 @@ fn files_that_are_broken_keep_nobody_from_stopping() {
         assert_eq!(release, expected, "{kind:?}");
         let plan = plan(&facts, &resource(), &Request::Stop).unwrap();
         assert!(plan.findings.iter().any(|f| f.code == Code::CannotBeRead));
-        // An unreadable record is not overwritten.
+        // An unreadable ledger is not overwritten.
         let records = plan.steps.iter().any(|s| s.action.only_records());
         assert_eq!(records, kind != UnseenKind::Ledger, "{plan}");
     }
-    // A damaged record is replaced by the next claim.
+    // A damaged owner record refuses nothing, because the next claim replaces it.
     let mut facts = healthy("node1");
     facts.unseen = vec![unseen(UnseenKind::OwnerRecord)];
     facts.unseen[0].damaged = true;
@@ -563,7 +566,7 @@ fn a_connected_standby_is_degraded_until_it_has_evidence_for_a_takeover() {
     assert_eq!(codes(&facts), []);
 }
 
-/// A standby that booted and was resynced, without any command on it since.
+/// The standby has booted and was resynced, and no command has run on it since.
 #[test]
 fn the_end_of_a_resync_tells_that_the_data_was_current() {
     let mut facts = survivor();
@@ -577,10 +580,12 @@ fn the_end_of_a_resync_tells_that_the_data_was_current() {
             .contains("its resync ended at 2026-12-01T10:00"),
         "{plan}"
     );
-    // Without a policy that suspends writes the data is as old as that time.
+    // Without a policy that suspends writes, the peer may have written alone since the resync
+    // ended.
     drbd(&mut facts).fencing = Some("dont-care".into());
     assert_eq!(errors(&facts, &takeover()), [Code::FreshnessNotProved]);
-    // failover-agent may have let the other node go on; Pacemaker has.
+    // The takeover is refused if the agent's record is unread, or if Pacemaker has recorded that
+    // the peer continued alone.
     drbd(&mut facts).fencing = Some("resource-and-stonith".into());
     let mut unseen = facts.clone();
     unseen.record_unseen = true;
@@ -589,7 +594,7 @@ fn the_end_of_a_resync_tells_that_the_data_was_current() {
     assert_eq!(errors(&facts, &takeover()), [Code::DataMayBeStale]);
 }
 
-/// Two copies are equal, but the third one, which is off now, has gone on without them.
+/// Two replicas are equal, but the third, which is off now, has continued without them.
 #[test]
 fn no_handover_between_nodes_that_were_left_behind() {
     let mut three = resource();
@@ -728,16 +733,16 @@ fn the_dangerous_way_is_named_and_recorded() {
     let mut facts = survivor();
     facts.ledger.current = None;
     volume(&mut facts).disk = Disk::Outdated;
-    let words = Attestation::new("Ann: the other disk burned").unwrap();
+    let attestation = Attestation::new("Ann: the other disk burned").unwrap();
     let request = Request::Takeover(Takeover {
-        declare_data_current: Some(words.clone()),
-        power: all(&Power::Off),
+        declare_data_current: Some(attestation.clone()),
+        power: all_nodes_with_power(&Power::Off),
         ..Takeover::default()
     });
     let plan = plan(&facts, &resource(), &request).unwrap();
     assert!(plan.steps.iter().any(|s| s.action
         == Action::DeclareDataCurrent {
-            accepted: words.clone(),
+            accepted: attestation.clone(),
             off: vec!["node1".into()],
         }));
     let text = plan.to_string();
@@ -746,44 +751,46 @@ fn the_dangerous_way_is_named_and_recorded() {
         "{text}"
     );
     assert!(plan.findings.iter().any(|f| f.code == Code::DataMayBeStale));
-    // It accepts a loss of data, not a second owner.
+    // The declaration accepts a loss of data, but not a second owner.
     let mut connected = facts.clone();
     peer(&mut connected).link = Some(Link::Connected);
     let alive = Request::Takeover(Takeover {
-        declare_data_current: Some(words),
-        power: all(&Power::On),
+        declare_data_current: Some(attestation),
+        power: all_nodes_with_power(&Power::On),
         ..Takeover::default()
     });
     assert!(errors(&connected, &alive).contains(&Code::PeerConnected));
 }
 
-/// The standby was lost a moment ago: writes already wait for it, and DRBD has not noticed.
+/// The standby was lost a moment ago: writes already wait for it, and DRBD has not noticed the
+/// loss.
 #[test]
 fn a_serving_node_does_not_wait_until_drbd_has_noticed() {
     let mut facts = healthy("node1");
-    let goes_on = ["disconnect", "resume-io", "record-seen", "connect"];
-    assert_eq!(steps(&facts, &takeover()), goes_on);
-    // Also if another node was lost before.
-    let mut less = facts.clone();
+    let resume_steps = ["disconnect", "resume-io", "record-seen", "connect"];
+    assert_eq!(steps(&facts, &takeover()), resume_steps);
+    // The plan is the same if another node was lost earlier.
+    let mut one_more_lost = facts.clone();
     let other = ("node3".to_owned(), PeerFacts::unknown());
-    drbd(&mut less).peers.extend([other]);
-    assert_eq!(steps(&less, &takeover()), goes_on);
-    // No connection is cut because of an operator's statement, or if it has returned since the node was proved to be
-    // off.
+    drbd(&mut one_more_lost).peers.extend([other]);
+    assert_eq!(steps(&one_more_lost, &takeover()), resume_steps);
+    // An attestation does not justify cutting a connection. Nor is a connection cut that has
+    // returned since the node was proved to be off.
     let attested = Request::Takeover(Takeover {
         attest: Some(Attestation::new("the test: it is off").unwrap()),
         ..Takeover::default()
     });
     assert_eq!(errors(&facts, &attested), [Code::PeerConnected]);
     let back = Request::Takeover(Takeover {
-        power: all(&Power::Off),
+        power: all_nodes_with_power(&Power::Off),
         were_apart: ["node2".to_owned()].into(),
         ..Takeover::default()
     });
     assert_eq!(errors(&facts, &back), [Code::LinkCameBack]);
-    // A running standby blocks no writes; nor does one that is off if the policy suspends none.
+    // A running standby blocks no writes. Nor does a standby that is off, if the fencing policy
+    // never suspends writes.
     let alive = Request::Takeover(Takeover {
-        power: all(&Power::On),
+        power: all_nodes_with_power(&Power::On),
         ..Takeover::default()
     });
     assert!(warnings(&facts, &alive).contains(&Code::NothingToDo));
@@ -791,7 +798,8 @@ fn a_serving_node_does_not_wait_until_drbd_has_noticed() {
     assert!(warnings(&facts, &takeover()).contains(&Code::NothingToDo));
 }
 
-/// The arbiter decided, and DRBD has let this node become Primary: what stands on the device is left.
+/// The arbiter has decided and this node is Primary, so only the store and the containers remain to
+/// be started.
 #[test]
 fn what_an_arbiter_has_granted_is_served() {
     let granted = Request::Takeover(Takeover {
@@ -806,7 +814,7 @@ fn what_an_arbiter_has_granted_is_served() {
     let steps: Vec<_> = plan.steps().iter().map(|s| s.action.name()).collect();
     assert_eq!(steps[..2], ["mount", "verify-store"]);
     assert!(steps.contains(&"claim") && steps.contains(&"start-container"));
-    // The agent has made it Primary, and decides when it is no more.
+    // The agent has promoted the node, so the rollback leaves the demotion to the agent.
     assert!(plan.undo.iter().all(|undo| undo.action != Action::Demote));
     drbd(&mut facts).suspended = Some("no answer".into());
     assert_eq!(errors(&facts, &granted), [Code::IoSuspended]);
@@ -814,7 +822,7 @@ fn what_an_arbiter_has_granted_is_served() {
 
 #[test]
 fn a_returned_owner_asks_before_it_serves() {
-    // Lost while it served, then booted alone: DRBD says UpToDate and would promote.
+    // The owner failed while it served, then booted alone. DRBD says UpToDate and would promote it.
     let mut facts = healthy("node1");
     facts.mount.store = None;
     facts.containers.values_mut().for_each(|c| c.state = None);
@@ -823,11 +831,11 @@ fn a_returned_owner_asks_before_it_serves() {
     peer(&mut facts).link = Some(Link::Connecting);
     assert_eq!(errors(&facts, &Request::Start), [Code::AskThePeer]);
     assert_eq!(errors(&facts, &takeover()), [Code::DataMayBeStale]);
-    // Connected to the node that took over.
+    // The former owner has connected to the node that took over.
     peer(&mut facts).link = Some(Link::Connected);
     peer(&mut facts).role = Role::Primary;
     assert_eq!(errors(&facts, &Request::Start), [Code::PeerPrimary]);
-    // Recorded that the peer owns it, and the peer does not serve.
+    // The ledger records that the peer owns the store, and the peer does not serve.
     facts.ledger.owner = Some("node2".into());
     peer(&mut facts).role = Role::Secondary;
     assert_eq!(errors(&facts, &Request::Start), [Code::OwnedByPeer]);
@@ -851,17 +859,17 @@ fn day_zero_is_proved() {
     facts.mount.store = None;
     facts.containers.values_mut().for_each(|c| c.state = None);
     drbd(&mut facts).role = Role::Secondary;
-    copy(&mut facts).disk = Disk::Inconsistent;
+    peer_volume(&mut facts).disk = Disk::Inconsistent;
     volume(&mut facts).disk = Disk::Inconsistent;
     volume(&mut facts).current_uuid = Some(UUID_JUST_CREATED);
     let request = Request::initialize(false);
     assert_eq!(errors(&facts, &request), []);
-    let cases: &[Change] = &[
+    let cases: &[FactsChange] = &[
         |f| volume_of(f).current_uuid = Some(0x1234),
         |f| volume_of(f).current_uuid = None,
         |f| volume_of(f).disk = Disk::UpToDate,
-        |f| copy(f).disk = Disk::UpToDate,
-        |f| copy(f).replication = Replication::SyncTarget,
+        |f| peer_volume(f).disk = Disk::UpToDate,
+        |f| peer_volume(f).replication = Replication::SyncTarget,
         |f| f.ledger.epoch = 1,
     ];
     for (n, change) in cases.iter().enumerate() {
@@ -871,7 +879,7 @@ fn day_zero_is_proved() {
     }
     let mut alone = facts.clone();
     peer(&mut alone).link = Some(Link::Connecting);
-    copy(&mut alone).disk = Disk::Unknown;
+    peer_volume(&mut alone).disk = Disk::Unknown;
     assert_eq!(errors(&alone, &request), [Code::NotConnected]);
     facts.missing_programs.push("mkfs.btrfs".into());
     assert_eq!(errors(&facts, &request), [Code::ProgramMissing]);
@@ -940,7 +948,7 @@ fn up_says_what_is_wrong_with_the_disk() {
     assert!(!names.iter().any(|n| n.contains("promote")));
     facts.module.wanted_helper = "/usr/lib/ha-failover/drbd-helper".into();
     facts.module.helper = Some("/sbin/drbdadm".into());
-    // As after each boot with drbd-utils installed.
+    // The wrong helper is replaced, as is needed after each boot with drbd-utils installed.
     for request in [Request::Up, Request::Boot, Request::Prepare] {
         let plan = super::plan(&facts, &resource(), &request).unwrap();
         assert_eq!(plan.steps[0].action.name(), "set-helper");
@@ -948,17 +956,17 @@ fn up_says_what_is_wrong_with_the_disk() {
     facts.ledger = crate::state::ledger::Ledger::default();
     facts.strangers = vec!["other".into()];
     assert_eq!(errors(&facts, &Request::Up), [Code::ModuleHelperDiffers]);
-    // The suggested solution depends on whether something runs.
-    let way_out = |facts: &Facts| {
+    // The remedy depends on whether a node is active.
+    let remedy_for = |facts: &Facts| {
         let refusal = super::plan(facts, &resource(), &Request::Up).unwrap_err();
         refusal.findings[0].remedy.clone()
     };
-    let said = way_out(&facts);
+    let said = remedy_for(&facts);
     assert!(
         said.starts_with("first run `printf %s /usr/lib/ha-failover/drbd-helper > /sys/module/drbd/parameters/usermode_helper`"),
         "{said}"
     );
-    let said = way_out(&not_ours("node2"));
+    let said = remedy_for(&unadopted("node2"));
     assert!(
         said.contains("run `failover adopt r0` on both nodes"),
         "{said}"
@@ -986,7 +994,8 @@ fn down_never_takes_a_store_away_from_its_containers() {
 #[test]
 fn the_promise_is_stated() {
     let mut facts = healthy("node1");
-    // The kernel's policy counts; that of drbd.conf only if the kernel reports none.
+    // The kernel's fencing policy counts. The policy in drbd.conf counts only if the kernel reports
+    // none.
     let (strong, weak) = (Some("resource-and-stonith"), Some("dont-care"));
     for (kernel, conf, warns) in [
         (weak, strong, true),
@@ -1109,14 +1118,14 @@ fn a_disk_that_holds_something_is_not_partitioned() {
     let holds = whole(|w| w.holds = vec!["ext4 (filesystem) at byte 1080".into()]);
     assert_eq!(errors(&holds, &request(false)), [Code::DiskNotBlank]);
     assert_eq!(steps(&holds, true), 1);
-    // It exists already: nothing to do, unless explicitly requested.
+    // An existing partition is left alone, unless `--erase` is given.
     let exists = whole(|w| w.exists = true);
     assert_eq!((steps(&exists, false), steps(&exists, true)), (0, 1));
     let other = whole(|w| w.number = 2);
     assert_eq!(errors(&other, &request(true)), [Code::DiskUnusable]);
     let broken = whole(|w| w.problem = Some("the kernel takes no writes for it".into()));
     assert_eq!(errors(&broken, &request(true)), [Code::DiskUnusable]);
-    // It had a store: then no statement is sufficient.
+    // A disk that had a store is not partitioned even with `--erase`.
     let mut store = exists;
     store.disks.insert(
         0,
@@ -1128,7 +1137,7 @@ fn a_disk_that_holds_something_is_not_partitioned() {
         },
     );
     assert_eq!(errors(&store, &request(true)), [Code::DiskNotBlank]);
-    // A whole disk in drbd.conf: nothing to do, with a message.
+    // If drbd.conf names a whole disk, the plan only warns that there is nothing to do.
     assert_eq!(
         warnings(&healthy("node1"), &request(false))[0],
         Code::NothingToDo
@@ -1171,10 +1180,10 @@ fn metadata_is_wiped_by_name_alone() {
         plan.steps.iter().map(|s| s.action.name()).collect()
     };
     assert_eq!(steps(&facts, true), ["wipe-metadata", "record-wiped"]);
-    // Interrupted between the two.
+    // A run was interrupted after it wiped the metadata and before it reset the ledger.
     facts.disks.insert(0, BackingDisk::Blank);
     assert_eq!(steps(&facts, true), ["record-wiped"]);
-    // It was never used.
+    // Metadata that was never used is wiped without `--erase`.
     facts.ledger = crate::state::ledger::Ledger::default();
     facts.disks.insert(0, metadata(true));
     assert_eq!(steps(&facts, false), ["wipe-metadata"]);
@@ -1187,13 +1196,13 @@ fn the_owner_starts_while_the_peer_is_brought_up_to_date() {
     let mut facts = healthy("node1");
     drbd(&mut facts).role = Role::Secondary;
     facts.mount.store = None;
-    copy(&mut facts).disk = Disk::Inconsistent;
-    copy(&mut facts).replication = Replication::SyncSource;
-    copy(&mut facts).out_of_sync_kib = Some(512);
+    peer_volume(&mut facts).disk = Disk::Inconsistent;
+    peer_volume(&mut facts).replication = Replication::SyncSource;
+    peer_volume(&mut facts).out_of_sync_kib = Some(512);
     assert!(warnings(&facts, &Request::Start).contains(&Code::PeerDiskNotUpToDate));
-    copy(&mut facts).replication = Replication::Busy;
+    peer_volume(&mut facts).replication = Replication::Busy;
     assert!(errors(&facts, &Request::Start).contains(&Code::ResyncRunning));
-    copy(&mut facts).replication = Replication::SyncTarget;
+    peer_volume(&mut facts).replication = Replication::SyncTarget;
     volume(&mut facts).disk = Disk::Inconsistent;
     assert!(errors(&facts, &Request::Start).contains(&Code::DiskNotUpToDate));
 }
@@ -1207,7 +1216,7 @@ fn a_disk_with_errors_is_told_before_it_is_handed_over() {
 }
 
 /// The facts of node1 (serving) or node2 (not serving) after its disk of 512 MiB was enlarged to 1 GiB.
-fn larger(node: &str) -> Facts {
+fn with_enlarged_disk(node: &str) -> Facts {
     let mut facts = healthy(node);
     volume(&mut facts).size = Some(511 << 20);
     if let Some(store) = &mut facts.mount.store {
@@ -1235,7 +1244,7 @@ fn growing_is_one_plan_and_a_rerun_does_the_rest() {
         wait_sync,
     };
     let request = grow(None, false);
-    let facts = larger("node1");
+    let facts = with_enlarged_disk("node1");
     assert_eq!(
         steps(&facts, &request),
         ["grow-device", "grow-store", "record-seen"]
@@ -1244,9 +1253,9 @@ fn growing_is_one_plan_and_a_rerun_does_the_rest() {
     assert_eq!(steps(&facts, &grow(None, true)).len(), 4);
 
     // Finished steps are not repeated; the new part may still need a sync.
-    let mut facts = larger("node1");
+    let mut facts = with_enlarged_disk("node1");
     volume(&mut facts).size = Some(1023 << 20);
-    copy(&mut facts).disk = Disk::Inconsistent;
+    peer_volume(&mut facts).disk = Disk::Inconsistent;
     assert_eq!(steps(&facts, &request), ["grow-store", "record-seen"]);
     facts.mount.store.as_mut().unwrap().size = Some(1023 << 20);
     assert_eq!(steps(&facts, &request), ["record-seen"]);
@@ -1254,7 +1263,7 @@ fn growing_is_one_plan_and_a_rerun_does_the_rest() {
     assert_eq!(errors(&facts, &request), [Code::NothingToGrow]);
 
     // The node that does not serve only prepares its partition.
-    let mut facts = larger("node2");
+    let mut facts = with_enlarged_disk("node2");
     assert_eq!(steps(&facts, &request), Vec::<&str>::new());
     assert!(warnings(&facts, &request).contains(&Code::NothingToDo));
     let whole = crate::model::facts::WholeDisk {
@@ -1265,7 +1274,7 @@ fn growing_is_one_plan_and_a_rerun_does_the_rest() {
     };
     facts.whole_disks.insert(0, whole.clone());
     assert_eq!(steps(&facts, &request), ["grow-partition", "record-seen"]);
-    let mut facts = larger("node1");
+    let mut facts = with_enlarged_disk("node1");
     facts.backing.get_mut(&0).unwrap().size = 512 << 20;
     facts.backing.get_mut(&0).unwrap().offers = Some(511 << 20);
     facts.whole_disks.insert(0, whole);
@@ -1281,7 +1290,7 @@ fn growing_is_refused_where_it_cannot_work() {
         peer_offers: None,
         wait_sync: false,
     };
-    let cases: &[(Code, Change)] = &[
+    let cases: &[(Code, FactsChange)] = &[
         (Code::NotConnected, |f| {
             peer(f).link = Some(Link::Connecting)
         }),
@@ -1298,10 +1307,10 @@ fn growing_is_refused_where_it_cannot_work() {
             volume(f).disk = Disk::Inconsistent
         }),
         (Code::PeerDiskNotUpToDate, |f| {
-            copy(f).disk = Disk::Inconsistent;
+            peer_volume(f).disk = Disk::Inconsistent;
         }),
         (Code::ResyncRunning, |f| {
-            copy(f).replication = Replication::Busy
+            peer_volume(f).replication = Replication::Busy
         }),
         (Code::StoreTooSmall, |f| {
             volume(f).size = Some(100 << 20);
@@ -1309,7 +1318,7 @@ fn growing_is_refused_where_it_cannot_work() {
         }),
     ];
     for (code, change) in cases {
-        let mut facts = larger("node1");
+        let mut facts = with_enlarged_disk("node1");
         change(&mut facts);
         assert!(errors(&facts, &request).contains(code), "{code}");
     }
@@ -1317,8 +1326,11 @@ fn growing_is_refused_where_it_cannot_work() {
         peer_offers: Some(511 << 20),
         wait_sync: false,
     };
-    assert_eq!(errors(&larger("node1"), &small), [Code::PeerDiskSmaller]);
-    let mut facts = larger("node2");
+    assert_eq!(
+        errors(&with_enlarged_disk("node1"), &small),
+        [Code::PeerDiskSmaller]
+    );
+    let mut facts = with_enlarged_disk("node2");
     facts.backing.get_mut(&0).unwrap().offers = Some(511 << 20);
     assert_eq!(errors(&facts, &request), [Code::NothingToGrow]);
     facts.whole_disks.insert(
@@ -1333,7 +1345,8 @@ fn growing_is_refused_where_it_cannot_work() {
     assert!(refusal.findings.iter().any(|f| f.code == code), "{refusal}");
 }
 
-/// Its metadata is at the former end of the disk: it is moved, and not mistaken for foreign data.
+/// The metadata is at the former end of the disk. It must be moved, and not mistaken for foreign
+/// data.
 #[test]
 fn a_disk_that_grew_while_it_was_off_has_its_metadata_moved() {
     let mut facts = healthy("node1");
@@ -1348,7 +1361,7 @@ fn a_disk_that_grew_while_it_was_off_has_its_metadata_moved() {
 }
 
 /// A resource that other tools manage, seen from node1 (serving) or node2 (not serving).
-fn not_ours(node: &str) -> Facts {
+fn unadopted(node: &str) -> Facts {
     let mut facts = healthy(node);
     facts.ledger = crate::state::ledger::Ledger::default();
     facts.module.helper = Some("/sbin/drbdadm".into());
@@ -1359,7 +1372,7 @@ fn not_ours(node: &str) -> Facts {
 #[test]
 fn adopting_stops_and_starts_nothing() {
     assert_eq!(
-        steps(&not_ours("node1"), &Request::Adopt),
+        steps(&unadopted("node1"), &Request::Adopt),
         [
             "record-adopted",
             "set-helper",
@@ -1369,16 +1382,16 @@ fn adopting_stops_and_starts_nothing() {
         ]
     );
     assert_eq!(
-        steps(&not_ours("node2"), &Request::Adopt),
+        steps(&unadopted("node2"), &Request::Adopt),
         ["record-adopted", "set-helper", "record-peer-owns"]
     );
     for node in ["node1", "node2"] {
         assert!(steps(&healthy(node), &Request::Adopt).is_empty());
         assert!(warnings(&healthy(node), &Request::Adopt).contains(&Code::NothingToDo));
     }
-    // All other requests are refused before that.
-    assert!(errors(&not_ours("node1"), &Request::Up).contains(&Code::ModuleHelperDiffers));
-    let cases: &[(Code, Change)] = &[
+    // Until the resource is adopted, `up` is refused because of the foreign usermode helper.
+    assert!(errors(&unadopted("node1"), &Request::Up).contains(&Code::ModuleHelperDiffers));
+    let cases: &[(Code, FactsChange)] = &[
         (Code::ResourceDiffers, |f| f.differs.push("x".into())),
         (Code::NotConnected, |f| {
             peer(f).link = Some(Link::Connecting)
@@ -1403,12 +1416,13 @@ fn adopting_stops_and_starts_nothing() {
         }),
     ];
     for (code, change) in cases {
-        let mut facts = not_ours("node1");
+        let mut facts = unadopted("node1");
         change(&mut facts);
         assert!(errors(&facts, &Request::Adopt).contains(code), "{code}");
     }
-    // It prevents a handover, but not this.
-    let mut facts = not_ours("node1");
+    // A holder of the store, a stopped container and a foreign resource do not prevent the
+    // adoption.
+    let mut facts = unadopted("node1");
     facts.mount.holders.push("process 1".into());
     facts
         .containers
@@ -1464,14 +1478,14 @@ fn a_store_leaves_a_node_whose_disk_is_gone() {
     let mut facts = healthy("node1");
     volume(&mut facts).disk = Disk::Diskless;
     assert!(warnings(&facts, &release()).contains(&Code::DiskNotUpToDate));
-    copy(&mut facts).disk = Disk::Inconsistent;
+    peer_volume(&mut facts).disk = Disk::Inconsistent;
     assert!(errors(&facts, &release()).contains(&Code::PeerDiskNotUpToDate));
     let mut facts = healthy("node2");
-    copy(&mut facts).disk = Disk::Diskless;
+    peer_volume(&mut facts).disk = Disk::Diskless;
     assert!(warnings(&facts, &handover()).contains(&Code::PeerDiskNotUpToDate));
     volume(&mut facts).disk = Disk::Inconsistent;
     assert!(errors(&facts, &handover()).contains(&Code::DiskNotUpToDate));
-    // If the other node could not load a configuration, the store stays where it runs.
+    // If the target could not load a container's configuration, the store stays where it runs.
     let mut facts = healthy("node1");
     facts
         .containers
@@ -1480,52 +1494,55 @@ fn a_store_leaves_a_node_whose_disk_is_gone() {
     assert!(errors(&facts, &release()).contains(&Code::ContainerConfig));
 }
 
-/// The source of a resync with nothing left to send, a state in which DRBD 8.4 can stay: the peer has all data.
+/// DRBD 8.4 can remain the source of a resync that has nothing left to send. The peer then has all
+/// data.
 #[test]
 fn a_resync_of_which_nothing_is_left() {
     let mut facts = healthy("node1");
-    let copied = copy(&mut facts);
+    let copied = peer_volume(&mut facts);
     copied.replication = Replication::SyncSource;
     copied.disk = Disk::Inconsistent;
     copied.out_of_sync_kib = Some(4);
     assert!(!drbd(&mut facts).in_sync());
     assert_eq!(errors(&facts, &release()), [Code::PeerDiskNotUpToDate]);
-    copy(&mut facts).out_of_sync_kib = Some(0);
+    peer_volume(&mut facts).out_of_sync_kib = Some(0);
     assert!(drbd(&mut facts).in_sync());
     assert_eq!(errors(&facts, &release()), []);
-    // Its target also has nothing left, but is not finished.
-    copy(&mut facts).replication = Replication::SyncTarget;
+    // The target of a resync is not in sync until the resync ends, even with nothing left to
+    // receive.
+    peer_volume(&mut facts).replication = Replication::SyncTarget;
     assert!(!drbd(&mut facts).in_sync());
 }
 
-fn codes_of_steps(facts: &Facts, request: &Request) -> Vec<String> {
+fn step_names(facts: &Facts, request: &Request) -> Vec<String> {
     let plan = plan(facts, &resource(), request).unwrap();
     let names = plan.steps.iter().map(|s| s.action.name().to_owned());
     names.collect()
 }
 
-/// On the node that serves, evidence resumes the suspended writes; on a node that was promoted but does not serve yet,
-/// the remaining steps follow; and nothing is resumed if there is another reason for the suspension.
+/// On the active node, evidence resumes the suspended writes. On a node that was promoted but does
+/// not serve yet, the remaining steps follow. Nothing is resumed if the suspension also has another
+/// reason.
 #[test]
 fn what_waits_for_fencing_goes_on_by_evidence() {
     let mut facts = healthy("node1");
-    lost(&mut facts);
+    lose_peer(&mut facts);
     drbd(&mut facts).suspended = Some(Drbd::FENCING.into());
     drbd(&mut facts).suspended_for_fencing = true;
     assert_eq!(
-        codes_of_steps(&facts, &takeover()),
+        step_names(&facts, &takeover()),
         ["resume-io", "record-seen"]
     );
-    let mut more = facts.clone();
-    drbd(&mut more).suspended = Some(format!("no data, {}", Drbd::FENCING));
-    assert_eq!(errors(&more, &takeover()), [Code::IoSuspended]);
+    let mut two_reasons = facts.clone();
+    drbd(&mut two_reasons).suspended = Some(format!("no data, {}", Drbd::FENCING));
+    assert_eq!(errors(&two_reasons, &takeover()), [Code::IoSuspended]);
     let mut lost = facts.clone();
     volume(&mut lost).disk = Disk::Diskless;
     assert_eq!(errors(&lost, &takeover()), [Code::DiskNotUpToDate]);
-    // Promoted by a handover that was interrupted before the mount.
+    // A handover promoted this node, and was interrupted before the mount.
     facts.mount.store = None;
     facts.containers.values_mut().for_each(|c| c.state = None);
-    let steps = codes_of_steps(&facts, &takeover());
+    let steps = step_names(&facts, &takeover());
     assert_eq!(
         steps[..3],
         ["resume-io", "mount", "verify-store"],

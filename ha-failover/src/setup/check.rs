@@ -13,7 +13,7 @@ use crate::model::facts::{Drbd, Facts};
 use crate::model::plan::settle;
 use crate::model::readiness;
 use crate::placement::{Fence, Resource};
-use crate::planner::fits;
+use crate::planner::placement_findings;
 use crate::preflight::{self, Published, Reuse, installed};
 use crate::status::{Answers, status, subjects};
 
@@ -141,7 +141,7 @@ fn clock(node: &str, ahead: i64) -> Option<Finding> {
 
 /// `watchdog` lists who has the watchdog.
 fn against(facts: &Facts, resource: &Resource, watchdog: &[watchdog::Other]) -> Vec<Finding> {
-    let mut findings = fits(facts, resource);
+    let mut findings = placement_findings(facts, resource);
     if !facts.drbd.as_ref().is_some_and(Drbd::attached) {
         for missing in installed::disks(&facts.conf, resource) {
             // It also says what there is instead.

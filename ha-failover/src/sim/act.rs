@@ -195,7 +195,7 @@ impl Model {
                     return failed("not connected, so without the consent of all");
                 }
                 if action.needs_evidence() || *action == Action::PromoteQuorate {
-                    ownership::takes_over(&mut node.ledger);
+                    ownership::record_takeover_start(&mut node.ledger);
                 }
                 if matches!(action, Action::DeclareDataCurrent { .. }) {
                     node.ledger.forget_current();
@@ -330,8 +330,10 @@ impl Model {
                 let record = Arc::new(record);
                 self.written(name, |data| data.owner = Some(Arc::clone(&record)))?;
             }
-            Action::RecordReleased => ownership::released(&mut node.ledger),
-            Action::RecordPeerOwns { node: peer } => ownership::owned_by(&mut node.ledger, peer),
+            Action::RecordReleased => ownership::record_release(&mut node.ledger),
+            Action::RecordPeerOwns { node: peer } => {
+                ownership::record_peer_owns(&mut node.ledger, peer)
+            }
             Action::RecordSeen => self.note(name),
             Action::RecordWiped => node.ledger = Ledger::default(),
             Action::RecordAdopted { helper_before } => {
@@ -380,7 +382,7 @@ impl Model {
         let canonical = self.resource.canonical();
         let old = node.data.owner.as_deref();
         let claim = ownership::claim(&node.ledger, old, name, &boot_id, takeover);
-        if claim.already && old.is_some_and(|o| o.placement == canonical) {
+        if claim.is_recorded && old.is_some_and(|o| o.placement == canonical) {
             return Ok(Done::already());
         }
         let mut record = OwnerRecord::new(name, claim.epoch, canonical);
@@ -389,7 +391,7 @@ impl Model {
         self.written(name, |data| data.owner = Some(Arc::clone(&record)))?;
         self.crash(name, action, "store")?;
         let node = self.nodes.get_mut(name).expect("looked at above");
-        ownership::claimed(&mut node.ledger, name, claim.epoch, &boot_id);
+        ownership::record_claim(&mut node.ledger, name, claim.epoch, &boot_id);
         Ok(Done::now().with_epoch(claim.epoch))
     }
 

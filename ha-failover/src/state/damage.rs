@@ -1,6 +1,11 @@
-//! The verdict that a node's replica is damaged in blocks that a peer may have intact. No resync starts from it.
+//! The verdict that a node's replica is damaged in blocks that a peer may have intact.
 //!
-//! It is a file in the resource's state directory, to which the runtime directory has links for DRBD's usermode helper.
+//! While the verdict exists, no resync may start from this replica, because it would replace the
+//! peer's good blocks with bad blocks. A verdict file that cannot be read or parsed therefore still
+//! counts as a verdict.
+//!
+//! The verdict is a file in the resource's state directory, so that it survives a reboot. The
+//! runtime directory has links to it for DRBD's usermode helper.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -16,17 +21,19 @@ use super::checks::Affected;
 use crate::base::clock::wall_clock;
 use crate::base::runtime;
 
-/// Where the links are.
+/// The runtime directory with the links to each resource's verdict.
 pub const DIR: &str = runtime_path!("damaged");
+/// The name of the verdict's file in the resource's state directory.
 pub(crate) const FILE: &str = "damaged";
-/// DRBD calls `fence-peer` at once after it has dropped a connection.
-const VETO_LASTS: Duration = Duration::from_secs(30);
+/// How long [`take_veto`] accepts the note of a veto. DRBD calls `fence-peer` right after it has
+/// dropped a connection, so an older note belongs to another disconnect.
+const VETO_NOTE_LIFETIME: Duration = Duration::from_secs(30);
 
-/// The verdict.
+/// The verdict that this node's replica may be damaged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Damage {
-    /// When it was recorded, by this node's wall clock.
+    /// When the verdict was recorded, by this node's wall clock.
     pub since: String,
     /// Why the replica is suspected.
     pub reason: DamageReason,
@@ -43,7 +50,7 @@ pub enum DamageReason {
     FoundDamaged,
     /// A verify has found differences that Btrfs's checksums cannot judge.
     Inconclusive,
-    /// A verify has found differences, and has not judged them yet.
+    /// A verify has found differences, and has not judged which replica is correct yet.
     VerifyUnfinished,
     /// The node has taken over with a replica that differed from the active one.
     TookOver,
@@ -61,7 +68,8 @@ impl Damage {
         }
     }
 
-    /// Release 0.2.2 stored only the time, as text. A file that cannot be read is a verdict too.
+    /// Reads the verdict, and returns `None` only if the file does not exist. A file that cannot be
+    /// read is a verdict too. Release 0.2.2 stored only the time, as text.
     pub(crate) fn read(path: &Path) -> Option<Self> {
         let since = match bounded_read::read_to_string(path, Limit::STATE) {
             Err(e) if e.kind() == ErrorKind::NotFound => return None,
@@ -78,19 +86,21 @@ impl Damage {
         })
     }
 
-    /// Whether a scrub examines every block of the verdict: each is unused, or has a checksum.
+    /// Whether a scrub examines every block of the verdict: each block is unused, or has a
+    /// checksum.
     #[must_use]
     pub fn scrub_can_decide(&self) -> bool {
         self.blocks.as_ref().is_some_and(Affected::is_checksummed)
     }
 
-    /// Whether a scrub can decide, and no check has found damage yet.
+    /// Whether a scrub can confirm or refute the verdict, and no check has found damage yet.
     pub(crate) fn awaits_scrub(&self) -> bool {
         self.scrub_can_decide() && self.reason != DamageReason::FoundDamaged
     }
 }
 
-/// Exists once the helper has refused a resync from this resource, during this boot.
+/// Returns the path of the file that exists once the usermode helper has refused, in this boot, a
+/// resync from this resource.
 pub(crate) fn refusal_marker(resource: &str) -> PathBuf {
     runtime::resolve(DIR).join(format!(".refused-{resource}"))
 }
@@ -100,6 +110,8 @@ pub fn clear(dir: &Path, object: &str) {
     let _ = fs::canonicalize(dir.join(object)).and_then(fs::remove_file);
 }
 
+/// Returns the path of the note that a resync to `peer` was vetoed, or `None` if `object` has no
+/// verdict.
 fn veto_file(dir: &Path, object: &str, peer: Option<IpAddr>) -> Option<PathBuf> {
     let verdict = fs::canonicalize(dir.join(object)).ok()?;
     let resource = verdict.parent()?.file_name()?.to_string_lossy();
@@ -109,24 +121,27 @@ fn veto_file(dir: &Path, object: &str, peer: Option<IpAddr>) -> Option<PathBuf> 
     )))
 }
 
-/// Whether a resync from `object` must not start. If so, that is noted for [`take_veto`].
+/// Whether a resync from `object` must not start because it has a verdict. The veto is noted for
+/// [`take_veto`].
 #[must_use]
 pub fn veto(dir: &Path, object: &str, peer: Option<IpAddr>) -> bool {
-    // DRBD 8.4 no longer names its peer once it is StandAlone. Without a note, I/O stays suspended.
+    // DRBD 8.4 no longer names its peer once it is StandAlone, so a second note is written without
+    // an address. If `fence-peer` finds no note, I/O stays suspended.
     let notes = [peer, None]
         .into_iter()
         .filter_map(|peer| veto_file(dir, object, peer));
     notes.map(|file| drop(files::replace(&file, b""))).count() > 0
 }
 
-/// Whether a [`veto`] has just ended the connection. The handshake has outdated the peer then.
+/// Whether a [`veto`] has just ended the connection, in which case the handshake has outdated the
+/// peer. Removes the note, so that it counts only once.
 #[must_use]
 pub fn take_veto(dir: &Path, object: &str, peer: Option<IpAddr>) -> bool {
     veto_file(dir, object, peer).is_some_and(|file| {
         let age = fs::metadata(&file)
             .and_then(|m| m.modified())
             .map(|at| at.elapsed());
-        fs::remove_file(&file).is_ok() && matches!(age, Ok(Ok(age)) if age < VETO_LASTS)
+        fs::remove_file(&file).is_ok() && matches!(age, Ok(Ok(age)) if age < VETO_NOTE_LIFETIME)
     })
 }
 

@@ -1,8 +1,18 @@
 //! The owner of the store and its epoch: this node's own record, and the record in the store.
 //!
-//! The ledger is in the state directory on a local file system and survives the loss of the node.
+//! The ledger is in the state directory on a local file system, and survives a crash of the node.
 //! [`OwnerRecord`] is in the store, is replicated with it, and is therefore exactly as new as the
 //! data. Epochs order the changes of ownership; the clocks of two nodes are never compared.
+//!
+//! Both records are replaced atomically and are on disk when the write returns. After a crash, the
+//! ledger is what tells a former owner that it must ask its peer before it serves again.
+//!
+//! [`StateDir::ledger`] reports a damaged ledger as an error, because treating it as empty would
+//! forget the owner and the epoch. A damaged owner record is kept under another name and replaced
+//! by the next claim.
+//!
+//! The nodes may run different releases. A record in a newer format is refused, and unknown fields
+//! are preserved, so that an older release does not erase what a newer release relies on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -22,25 +32,28 @@ use crate::placement::{Resource, sealed};
 pub const STORE_DIR: &str = ".ha-failover";
 /// The file name of [`OwnerRecord`] in [`STORE_DIR`].
 pub const OWNER_FILE: &str = "owner.json";
-/// The ledger of a store that was wiped.
-const WIPED_FILE: &str = "ledger.json.wiped";
-/// A former owner file that was not a valid record.
-const DAMAGED_FILE: &str = "owner.json.damaged";
+/// The copy of the ledger that is kept when the store's metadata is wiped.
+const WIPED_LEDGER_FILE: &str = "ledger.json.wiped";
+/// The name under which a damaged owner record is kept when a new record replaces it.
+const DAMAGED_OWNER_FILE: &str = "owner.json.damaged";
 const LEDGER_FILE: &str = "ledger.json";
-/// The newest format of both files that this version reads, and the one that it writes.
+/// The newest format of the ledger and the owner record that this release reads, and the format
+/// that it writes.
 const VERSION: u32 = 1;
 
-/// Fields that this version does not know. They belong to a later version and are preserved.
-type Unknown = BTreeMap<String, Value>;
+/// Fields that this release does not know. They belong to a later release and are preserved.
+type UnknownFields = BTreeMap<String, Value>;
 
-fn unknown<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<Unknown, D::Error> {
-    let mut all = Unknown::deserialize(from)?;
-    // Written by early versions, and no longer read.
-    all.remove("tombstone");
-    Ok(all)
+/// Deserializes the fields that this release does not know, so that they can be written back.
+fn unknown<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<UnknownFields, D::Error> {
+    let mut fields = UnknownFields::deserialize(from)?;
+    // Early releases wrote `tombstone`. Nothing reads it any more, so it is not preserved.
+    fields.remove("tombstone");
+    Ok(fields)
 }
 
-/// Epochs are counted. One that no counting reaches is damage, and nothing could be above it.
+/// Deserializes an epoch, and rejects a value that counting up from 0 cannot have reached. Such a
+/// value is damage, and would leave no room for a higher epoch.
 fn epoch<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<u64, D::Error> {
     let epoch = u64::deserialize(from)?;
     if epoch > u64::MAX / 2 {
@@ -51,7 +64,7 @@ fn epoch<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<u64, D::Erro
     Ok(epoch)
 }
 
-/// Release 0.2.0 stored the placement with its secrets.
+/// Deserializes a placement and masks its secrets, which release 0.2.0 stored in clear text.
 fn without_secrets<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<Value, D::Error> {
     Value::deserialize(from).map(sealed)
 }
@@ -66,25 +79,27 @@ pub struct Ledger {
     /// The highest epoch this node has seen.
     #[serde(deserialize_with = "epoch")]
     pub epoch: u64,
-    /// The owner of the resource in that epoch.
+    /// The owner of the resource in the epoch `epoch`.
     pub owner: Option<String>,
     /// This node became active and has not recorded a clean stop since.
     pub serving: bool,
-    /// Other tools manage it now: this program does not act on it before it is adopted again.
+    /// Other tools manage the resource now, and this program does not act on it until it is adopted
+    /// again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub handed_back: bool,
-    /// When it was handed back, by this node's wall clock, for display.
+    /// When the resource was handed back, by this node's wall clock, for display.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub handed_back_at: Option<String>,
-    /// The program that the kernel called for DRBD's handlers before it was adopted.
+    /// The program that the kernel called for DRBD's handlers before the resource was adopted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub helper_before: Option<String>,
     /// This node's disk was made the source of the first sync, and the store is not in use yet: the
     /// first initialization is not finished.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub initializing: bool,
-    /// A takeover by the recorded owner may have begun a generation, and has not claimed the store. That generation does
-    /// not show that the replica is ahead.
+    /// A takeover by the recorded owner may have begun a DRBD generation, and has not claimed the
+    /// store. Such a generation does not show that the replica is ahead, because nothing was served
+    /// in it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) unclaimed_generation: bool,
     /// The store's file system id, once known.
@@ -94,8 +109,9 @@ pub struct Ledger {
     pub claimed_in: Option<String>,
     /// When this node's data was last known to be up to date.
     pub current: Option<Current>,
-    /// DRBD's count of received data when this standby was not known to be current. DRBD calls no
-    /// handler if it connects without a resync, so only a higher count shows that later.
+    /// DRBD's count of received data at a time when this standby was not known to be current. DRBD
+    /// calls no handler if it connects without a resync, so only a higher count can show later that
+    /// the standby has become current.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) received: Option<Received>,
     /// The record which shows that this replica lacks acknowledged writes. Cleared after a resync.
@@ -109,9 +125,9 @@ pub struct Ledger {
     /// enlarged.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub backing: BTreeMap<u16, Backing>,
-    /// Fields of a later version.
+    /// Fields that a later release wrote, and that are written back unchanged.
     #[serde(flatten, deserialize_with = "unknown")]
-    pub(crate) unknown: Unknown,
+    pub(crate) unknown: UnknownFields,
 }
 
 impl Ledger {
@@ -136,7 +152,7 @@ impl Ledger {
         seen.is_some_and(|current| current.boot_id == boot_id && !boot_id.is_empty())
     }
 
-    /// The count of received sectors that was recorded during this boot.
+    /// Returns the count of received sectors, if it was recorded during the boot `boot_id`.
     pub(crate) fn received_in(&self, boot_id: &str) -> Option<&Received> {
         let received = self.received.as_ref();
         received.filter(|it| it.boot_id == boot_id && !boot_id.is_empty())
@@ -146,18 +162,20 @@ impl Ledger {
 /// How much DRBD had received from all peers of a resource at some time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Received {
-    /// The boot during which it was read; the count begins again at the next one.
+    /// The boot during which the count was read. DRBD restarts the count at each boot.
     pub(crate) boot_id: String,
     pub(crate) sectors: u64,
-    /// What every resync changes: the generation UUIDs of all volumes, and their counts of bitmap writes.
+    /// Values that every resync changes: the generation UUIDs of all volumes, and their counts of
+    /// bitmap writes.
     pub(crate) generations: Vec<u64>,
-    /// A command has seen later writes on UpToDate disks. That stays true when the generations change.
+    /// A command has seen replicated writes arrive on UpToDate disks since the count was read. That
+    /// stays true when the generations change.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) writes_seen: bool,
 }
 
 impl Received {
-    /// Whether both counts are of one boot, with no resync between them.
+    /// Whether both counts were read in the same boot, with no resync between them.
     pub(crate) fn is_comparable_to(&self, other: &Self) -> bool {
         self.boot_id == other.boot_id && self.generations == other.generations
     }
@@ -177,7 +195,7 @@ pub struct Backing {
     pub size: u64,
     /// The number of peers that the metadata has room for.
     pub max_peers: u32,
-    /// The length of its activity log in bytes.
+    /// The length of the metadata's activity log in bytes.
     pub al_bytes: u64,
 }
 
@@ -197,16 +215,17 @@ impl Backing {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Current {
-    /// The boot during which this was observed; not valid in another boot.
+    /// The boot during which the data was seen to be up to date. The record proves nothing in
+    /// another boot.
     pub boot_id: String,
-    /// Wall clock of this node, for display.
+    /// The time of the observation by this node's wall clock, for display.
     pub at: String,
-    /// The generation seen.
+    /// DRBD's current generation UUID at that time.
     pub uuid: Option<u64>,
 }
 
 impl Current {
-    /// Current in this boot, now.
+    /// Creates the record that the data was up to date at the time `at` in the boot `boot_id`.
     #[must_use]
     pub fn new(boot_id: impl Into<String>, at: impl Into<String>, uuid: Option<u64>) -> Self {
         Current {
@@ -225,14 +244,14 @@ pub struct OwnerRecord {
     pub version: u32,
     /// The active node, or the last one.
     pub owner: String,
-    /// Its epoch.
+    /// The epoch in which the owner claimed the store.
     #[serde(deserialize_with = "epoch")]
     pub epoch: u64,
     /// The file system's id.
     pub fsid: Option<String>,
-    /// The digest of the placement that it uses.
+    /// The digest of the placement that the owner uses.
     pub placement_digest: String,
-    /// That placement, so that differences can be named. Secrets in it are masked.
+    /// The owner's placement, so that differences can be named. Secrets in it are masked.
     #[serde(deserialize_with = "without_secrets")]
     pub placement: serde_json::Value,
     /// The reason given for the operation that claimed the store, if any.
@@ -242,9 +261,9 @@ pub struct OwnerRecord {
     /// The containers that an earlier owner ran, and that this owner's placement lacks.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub omitted: BTreeSet<String>,
-    /// Fields of a later version.
+    /// Fields that a later release wrote, and that are written back unchanged.
     #[serde(flatten, deserialize_with = "unknown")]
-    unknown: Unknown,
+    unknown: UnknownFields,
 }
 
 impl OwnerRecord {
@@ -260,33 +279,39 @@ impl OwnerRecord {
             placement: sealed(placement),
             reason: None,
             omitted: BTreeSet::new(),
-            unknown: Unknown::new(),
+            unknown: UnknownFields::new(),
         }
     }
 
-    /// The containers among `defined` that this record's owner or an earlier one ran, and that `resource` lacks.
+    /// Returns the containers among `defined` that this record's owner or an earlier owner ran, and
+    /// that the placement of `resource` lacks.
     pub(crate) fn lacking_in(&self, resource: &Resource, defined: &[String]) -> BTreeSet<String> {
         #[derive(Deserialize)]
         struct Placed {
             name: String,
         }
         let placed = Vec::<Placed>::deserialize(&self.placement["containers"]).unwrap_or_default();
-        let mut all = self.omitted_by(resource, defined);
-        all.extend(lacking(placed.iter().map(|it| &it.name), resource, defined));
-        all
+        let mut containers = self.omitted_by(resource, defined);
+        containers.extend(unplaced_containers(
+            placed.iter().map(|it| &it.name),
+            resource,
+            defined,
+        ));
+        containers
     }
 
-    /// Those of [`OwnerRecord::omitted`] that are still `defined`, and still not in `resource`.
+    /// Returns the containers of [`OwnerRecord::omitted`] that are still `defined` in the store,
+    /// and still missing from the placement of `resource`.
     pub(crate) fn omitted_by(&self, resource: &Resource, defined: &[String]) -> BTreeSet<String> {
-        lacking(self.omitted.iter(), resource, defined)
+        unplaced_containers(self.omitted.iter(), resource, defined)
     }
 
     /// Reads the record of a mounted store; `None` if it has none.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::State`] when it cannot be read or parsed, or a newer version wrote it in a
-    /// format that this one does not know.
+    /// [`ErrorKind::State`] when the record cannot be read or parsed, or a newer release wrote it
+    /// in a format that this release does not know.
     pub fn read(mount: &Path) -> Result<Option<Self>> {
         read_versioned(&mount.join(STORE_DIR).join(OWNER_FILE), VERSION.into())
     }
@@ -336,7 +361,7 @@ impl OwnerRecord {
                 }
             }
             Err(e) if e.kind() == ErrorKind::Damaged => {
-                let aside = dir.join(DAMAGED_FILE);
+                let aside = dir.join(DAMAGED_OWNER_FILE);
                 fs::rename(&path, &aside).map_err(|e| {
                     let message = format!("{} cannot be moved away", node_ops::shown(&path));
                     Error::io(ErrorKind::State, message, e)
@@ -350,13 +375,16 @@ impl OwnerRecord {
                 written => break written?,
             }
         }
-        // Reserved if there is space: the next record may need it.
+        // Space is reserved for the next record, in case the store is full by then. A failure to
+        // reserve it does not fail this write.
         let _ = store_reserve::keep(&dir);
         Ok(())
     }
 }
 
-fn lacking<'a>(
+/// Returns the containers among `names` that are `defined` in the store but missing from the
+/// placement of `resource`.
+fn unplaced_containers<'a>(
     names: impl Iterator<Item = &'a String>,
     resource: &Resource,
     defined: &[String],
@@ -386,7 +414,7 @@ impl StateDir {
         Ok(StateDir { dir })
     }
 
-    /// The directory, without creating it: for readers.
+    /// Refers to `<state_dir>/<resource>` without creating it, for callers that only read.
     #[must_use]
     pub fn at(state_dir: &Path, resource: &str) -> Self {
         StateDir {
@@ -394,34 +422,34 @@ impl StateDir {
         }
     }
 
-    /// The path.
+    /// Returns the path of the resource's state directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.dir
     }
 
-    /// The ledger's file.
+    /// Returns the path of the ledger's file.
     pub(crate) fn ledger_path(&self) -> PathBuf {
         self.dir.join(LEDGER_FILE)
     }
 
-    /// Reads the ledger; an empty one if there is none yet.
+    /// Reads the ledger. Returns an empty ledger if the file does not exist yet.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::State`] when it exists but cannot be read or parsed, or a newer version wrote
-    /// it in a format that this one does not know.
+    /// [`ErrorKind::State`] when the file exists but cannot be read or parsed, or a newer release
+    /// wrote it in a format that this release does not know.
     pub fn ledger(&self) -> Result<Ledger> {
         let read = read_versioned(&self.dir.join(LEDGER_FILE), VERSION.into())?;
         Ok(read.unwrap_or_default())
     }
 
     /// Keeps a copy of a ledger that is about to be replaced by an empty one.
-    pub(crate) fn keep_ledger(&self, ledger: &Ledger) -> Result<()> {
-        write_json(&self.dir.join(WIPED_FILE), ledger)
+    pub(crate) fn keep_wiped_ledger(&self, ledger: &Ledger) -> Result<()> {
+        write_json(&self.dir.join(WIPED_LEDGER_FILE), ledger)
     }
 
-    /// Replaces the ledger; on disk when this returns.
+    /// Replaces the ledger. The new ledger is on disk when this returns.
     ///
     /// # Errors
     ///
@@ -452,8 +480,8 @@ mod tests {
         };
         state.write_ledger(&ledger).unwrap();
         assert_eq!(state.ledger().unwrap(), ledger);
-        let endless = format!("{{\"epoch\": {}}}", u64::MAX);
-        for damaged in ["{", &endless] {
+        let epoch_too_large = format!("{{\"epoch\": {}}}", u64::MAX);
+        for damaged in ["{", &epoch_too_large] {
             fs::write(state.path().join(LEDGER_FILE), damaged).unwrap();
             assert_eq!(state.ledger().unwrap_err().kind(), ErrorKind::Damaged);
         }
@@ -470,10 +498,10 @@ mod tests {
             use std::os::unix::fs::MetadataExt;
             fs::metadata(path).unwrap().mode() & 0o7777
         };
-        let own = dir.path().join(STORE_DIR);
-        assert_eq!(mode(&own), 0o700);
+        let record_dir = dir.path().join(STORE_DIR);
+        assert_eq!(mode(&record_dir), 0o700);
         for file in [OWNER_FILE, "room-for-the-next-owner"] {
-            assert_eq!(mode(&own.join(file)), 0o600, "{file}");
+            assert_eq!(mode(&record_dir.join(file)), 0o600, "{file}");
         }
     }
 
@@ -483,22 +511,23 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let record = OwnerRecord::new("node1", 3, serde_json::json!({"name": "r0"}));
         record.write(dir.path()).unwrap();
-        let own = dir.path().join(STORE_DIR);
-        fs::write(own.join(OWNER_FILE), "{\"version\": 1, \"own").unwrap();
+        let record_dir = dir.path().join(STORE_DIR);
+        fs::write(record_dir.join(OWNER_FILE), "{\"version\": 1, \"own").unwrap();
         let read = OwnerRecord::read(dir.path()).unwrap_err();
         assert_eq!(read.kind(), ErrorKind::Damaged);
         assert_eq!(OwnerRecord::read_usable(dir.path()).unwrap(), None);
         record.write(dir.path()).unwrap();
         assert_eq!(OwnerRecord::read(dir.path()).unwrap(), Some(record));
-        let aside = fs::read_to_string(own.join(DAMAGED_FILE)).unwrap();
+        let aside = fs::read_to_string(record_dir.join(DAMAGED_OWNER_FILE)).unwrap();
         assert_eq!(aside, "{\"version\": 1, \"own");
-        // No epoch is above that.
-        let endless = OwnerRecord::new("node1", u64::MAX, serde_json::json!({}));
-        endless.write(dir.path()).unwrap();
+        // A record with the largest epoch counts as damaged, because no claim could exceed it.
+        let epoch_too_large = OwnerRecord::new("node1", u64::MAX, serde_json::json!({}));
+        epoch_too_large.write(dir.path()).unwrap();
         assert_eq!(OwnerRecord::read_usable(dir.path()).unwrap(), None);
     }
 
-    /// Files as written by an earlier version, and one that a later version could write.
+    /// Reads and rewrites files that have both an earlier release's fields and a later release's
+    /// fields.
     #[test]
     fn fields_of_other_versions() {
         let dir = tempfile::tempdir().unwrap();
@@ -525,7 +554,7 @@ mod tests {
         fs::write(&path, &newer).unwrap();
         assert_eq!(state.ledger().unwrap_err().kind(), ErrorKind::State);
 
-        // In the store, where the record is created again each time.
+        // Unknown fields also survive in the store, although each claim builds a new owner record.
         let place = dir.path().join(STORE_DIR);
         fs::create_dir(&place).unwrap();
         let path = place.join(OWNER_FILE);
@@ -542,7 +571,7 @@ mod tests {
             (&"node1".into(), &true.into())
         );
         assert!(!text.contains("tombstone"), "{text}");
-        // A newer one is neither read nor overwritten.
+        // An owner record in a newer format is neither read nor overwritten.
         let newer = text.replace("\"version\": 1", "\"version\": 2");
         fs::write(&path, &newer).unwrap();
         assert!(OwnerRecord::read(dir.path()).is_err());

@@ -1,9 +1,14 @@
 //! The marker of a takeover: "a process on this node holds evidence that these nodes are off".
 //!
-//! The kernel's fence-peer handler answers according to it, so it must be valid only while the
-//! process that holds the evidence promotes. A file alone would outlive that process. The marker is
-//! therefore a *lock* on a file: the kernel releases it with the process. The file says what the
-//! lock means: which resource, which nodes, in which epoch, until when. [`holds`] checks all of it.
+//! DRBD's `fence-peer` handler answers from the marker that the peer is off, and DRBD then lets
+//! this node write alone. A stale marker would give that answer about a peer that is running again,
+//! and cause a split brain. So the marker must be valid only while the process that holds the
+//! evidence promotes.
+//!
+//! A file alone would outlive that process. The marker is therefore a *lock* on a file, which the
+//! kernel releases when the process ends. The file says what the lock means: which resource, which
+//! nodes, in which epoch, until when. [`holds`] checks the lock and all of those fields, and treats
+//! anything that it cannot check as invalid.
 //!
 //! Only DRBD's usermode helper needs this module.
 
@@ -28,21 +33,21 @@ use crate::placement::listed;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Marker {
-    /// The resource.
+    /// The name of the resource that is being taken over.
     pub resource: String,
     /// The nodes that are confirmed off, with their DRBD addresses.
     pub off: BTreeMap<String, Vec<IpAddr>>,
-    /// DRBD has no other peer for the resource (8.4), and names none when the connection is
-    /// StandAlone.
+    /// The resource can have only one peer (DRBD 8.4), so the marker also applies when DRBD names
+    /// no peer, as it does when the connection is StandAlone.
     #[serde(default)]
     pub only_peer: bool,
     /// The epoch that the takeover ends: this node's ledger has it until the takeover is recorded.
     pub epoch: u64,
-    /// That ledger.
+    /// The path of this node's ledger, against which `epoch` is checked.
     pub ledger: PathBuf,
-    /// The boot in which it was set.
+    /// The boot in which the marker was set.
     pub boot_id: String,
-    /// It is valid until then: milliseconds since boot, including suspension.
+    /// When the marker expires, in milliseconds since boot, including suspension.
     pub until_ms: u64,
     /// The process that holds the evidence.
     pub pid: u32,
@@ -50,49 +55,53 @@ pub struct Marker {
     pub evidence: String,
 }
 
-/// A marker that is valid until this is dropped, or until this process ends.
+/// Holds the lock of a marker. The marker is valid until this value is dropped, or until this
+/// process ends.
 #[derive(Debug)]
 #[must_use = "dropping this takes the marker back"]
-pub(crate) struct Held {
+pub(crate) struct MarkerLock {
     file: Option<Flock<File>>,
     path: PathBuf,
 }
 
 impl Marker {
-    /// Sets the marker in `dir`.
-    pub(crate) fn set(&self, dir: &Path) -> io::Result<Held> {
+    /// Writes and locks the marker in `dir`.
+    pub(crate) fn set(&self, dir: &Path) -> io::Result<MarkerLock> {
         files::make_dirs(dir, files::PRIVATE_DIR).map_err(io::Error::other)?;
         let path = dir.join(&self.resource);
         let new = dir.join(format!(".{}.new", self.resource));
-        remove(&new)?;
+        remove_if_exists(&new)?;
         let file = files::create_new(&new).map_err(io::Error::other)?;
         let mut file = Flock::lock(file, FlockArg::LockExclusiveNonblock)
             .map_err(|(_, errno)| io::Error::from(errno))?;
         file.write_all(&serde_json::to_vec(self).map_err(io::Error::other)?)?;
-        // Renamed only when it is complete and locked.
+        // The file gets its final name only when it is complete and locked, so that the handler
+        // never reads a partial marker.
         fs::rename(&new, &path)?;
-        Ok(Held {
+        Ok(MarkerLock {
             file: Some(file),
             path,
         })
     }
 }
 
-impl Drop for Held {
+impl Drop for MarkerLock {
     fn drop(&mut self) {
-        // The lock is what counts, and the kernel would release it too; the file is only cleaned up.
+        // Releasing the lock is what invalidates the marker. Removing the file only tidies up, so
+        // an error is ignored.
         let _ = fs::remove_file(&self.path);
         drop(self.file.take());
     }
 }
 
-/// Removes what a killed process has left. Only for the process that has the resource's lock.
+/// Removes the marker files that a killed process has left. The caller must hold the resource's
+/// lock, or it could remove the marker of a running takeover.
 pub(crate) fn clear(dir: &Path, resource: &str) -> io::Result<()> {
-    remove(&dir.join(resource))?;
-    remove(&dir.join(format!(".{resource}.new")))
+    remove_if_exists(&dir.join(resource))?;
+    remove_if_exists(&dir.join(format!(".{resource}.new")))
 }
 
-fn remove(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
         _ => Ok(()),
@@ -104,10 +113,10 @@ fn remove(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 ///
-/// Why it is not valid, for the log.
+/// The reason why no valid marker exists, for the log.
 pub fn holds(dir: &Path, resource: &OsStr, peer: Option<IpAddr>) -> Result<Marker, String> {
-    let plain = !resource.is_empty() && !resource.to_string_lossy().starts_with('.');
-    if !plain || Path::new(resource).components().count() != 1 {
+    let is_plain_name = !resource.is_empty() && !resource.to_string_lossy().starts_with('.');
+    if !is_plain_name || Path::new(resource).components().count() != 1 {
         return Err("invalid resource name".into());
     }
     let mut file = match File::options()
@@ -161,7 +170,7 @@ pub fn holds(dir: &Path, resource: &OsStr, peer: Option<IpAddr>) -> Result<Marke
     if state.is_none_or(|state| state.starts_with(['Z', 'X', 'x'])) {
         return Err(format!("process {} has exited", marker.pid));
     }
-    let epoch = epoch_of(&marker.ledger)?;
+    let epoch = read_ledger_epoch(&marker.ledger)?;
     if epoch != marker.epoch {
         return Err(format!(
             "the marker is about epoch {}, and it is {epoch} now",
@@ -171,7 +180,8 @@ pub fn holds(dir: &Path, resource: &OsStr, peer: Option<IpAddr>) -> Result<Marke
     Ok(marker)
 }
 
-fn epoch_of(ledger: &Path) -> Result<u64, String> {
+/// Reads only the epoch from a ledger file. A missing ledger has epoch 0.
+fn read_ledger_epoch(ledger: &Path) -> Result<u64, String> {
     #[derive(Deserialize)]
     struct Epoch {
         #[serde(default)]
@@ -265,7 +275,7 @@ mod tests {
         drop(held);
         let _held = right.set(dir.path()).unwrap();
         assert!(why(dir.path(), "r0", None).contains("did not identify"));
-        // Another file name does not change the resource.
+        // A copy of the marker under another resource's name has no lock, and is not valid.
         fs::copy(dir.path().join("r0"), dir.path().join("r2")).unwrap();
         assert!(why(dir.path(), "r2", Some(PEER)).contains("has ended"));
         for name in ["", "..", "../r0", ".r0.new", "/r0"] {
@@ -281,8 +291,8 @@ mod tests {
         println!("clock {}", since_boot().unwrap());
     }
 
-    /// In a time namespace whose boot is earlier, as if the host had been suspended since: the
-    /// clock without suspended time is the same there.
+    /// Reads the clock in a time namespace whose boot is earlier, as if the host had been suspended
+    /// since. A clock that ignored suspension would read the same there as here.
     #[test]
     fn the_clock_counts_sleep() {
         const SLEPT: u64 = 100_000;
@@ -300,7 +310,8 @@ mod tests {
         let Some(now) = clock.and_then(|now| now.parse::<u64>().ok()) else {
             let required = std::env::var_os("LAB_REQUIRED").is_some_and(|value| value == "1");
             assert!(!required, "{told:?}");
-            // Written directly, because the test harness captures `eprintln!`.
+            // The notice is written directly to stderr, because the test harness captures
+            // `eprintln!`.
             let test = std::thread::current().name().unwrap_or_default().to_owned();
             let _ = writeln!(io::stderr(), "\nSKIPPED: {test}: no time namespace");
             return;
@@ -308,7 +319,7 @@ mod tests {
         assert!(now >= before + SLEPT * 1000, "{before} {now}");
     }
 
-    /// After the process was killed: the file without a lock.
+    /// A killed process leaves the marker's file without a lock.
     #[test]
     fn a_leftover_does_not_count() {
         let dir = tempfile::tempdir().unwrap();
@@ -319,7 +330,7 @@ mod tests {
         assert!(why(dir.path(), "r3", Some(PEER)).contains("cannot be opened"));
         clear(dir.path(), "r0").unwrap();
         assert_eq!(why(dir.path(), "r0", Some(PEER)), "no takeover is running");
-        // It can be overwritten.
+        // A new marker replaces a leftover file.
         fs::write(dir.path().join("r0"), "anything").unwrap();
         let held = set.set(dir.path()).unwrap();
         assert!(holds(dir.path(), OsStr::new("r0"), Some(PEER)).is_ok());

@@ -1,7 +1,13 @@
 //! Files in `/run` that stand for resyncs whose end is not confirmed yet.
 //!
-//! All data is in the name, `OBJECT@SIDE@NONCE`. So a marker needs no free block, and the answer
-//! about one resync cannot remove the marker of the next.
+//! The target of a resync can finish and become UpToDate while the source misses that end, still
+//! considers the target outdated, and continues alone. The target's marker must therefore stay
+//! until the source confirms the end. Without it, the target could take over and lose the writes
+//! that the source acknowledged alone.
+//!
+//! All data is in the file's name, `OBJECT@SIDE@NONCE`. So a marker needs no free block, and the
+//! answer about one resync cannot remove the marker of the next. A new marker is created before the
+//! markers that it supersedes are removed, so that there is no moment without one.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -11,26 +17,29 @@ use std::time::{Duration, SystemTime};
 
 use node_ops::files;
 
+/// The runtime directory with the markers of unconfirmed resyncs.
 pub(crate) const DIR: &str = runtime_path!("unconfirmed");
 
 /// This node's part in a resync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
-    /// It needs a confirmation.
+    /// This node received the resync, and needs the source's confirmation of its end.
     Target,
-    /// It owes one to the peer with this address.
+    /// This node sent the resync, and owes a confirmation to the peer with this address.
     Source(Option<IpAddr>),
 }
 
+/// The file that stands for one unconfirmed resync.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Marker {
     path: PathBuf,
     pub(crate) side: Side,
+    /// A random number that distinguishes this resync from earlier and later resyncs.
     pub(crate) nonce: u128,
 }
 
-/// The names by which the kernel refers to a resource in handler calls: DRBD 8.4 by minor, 9 by
-/// name.
+/// Returns the names by which the kernel refers to a resource in handler calls. DRBD 8.4 uses the
+/// minors, and DRBD 9 the resource's name.
 pub(crate) fn objects(resource: &str, minors: impl Iterator<Item = u32>) -> Vec<String> {
     let minors = minors.map(|minor| format!("minor-{minor}"));
     minors.chain([resource.to_owned()]).collect()
@@ -45,7 +54,7 @@ impl Marker {
         Self::create(dir, object, Side::Source(peer))
     }
 
-    /// Creates a marker, then removes those that it supersedes.
+    /// Creates a marker, then removes the earlier markers for the same object and side.
     fn create(dir: &Path, object: &str, side: Side) -> io::Result<()> {
         if object.contains('/') {
             return Err(io::Error::other(format!(
@@ -63,6 +72,7 @@ impl Marker {
             "{object}@{word}@{:032x}",
             u128::from_ne_bytes(nonce)
         ));
+        // The modification time `UNIX_EPOCH` means that no process has seen the resync's end yet.
         files::make_dirs(dir, files::PRIVATE_DIR)
             .and_then(|()| files::create_new(&path))
             .map_err(io::Error::other)?
@@ -79,7 +89,7 @@ impl Marker {
         Self::among(&entries.map(|e| e.path()).collect::<Vec<_>>(), objects)
     }
 
-    /// The markers about `objects` among these files.
+    /// Returns the markers about `objects` among the files `paths`.
     pub(crate) fn among<'a>(
         paths: impl IntoIterator<Item = &'a PathBuf>,
         objects: &[String],
@@ -100,8 +110,9 @@ impl Marker {
         paths.into_iter().filter_map(parse).collect()
     }
 
-    /// The time since the first call by any process, which is made when the resync has ended.
-    /// `None`: it is gone.
+    /// Returns the time since the resync ended, or `None` if the marker is gone. Call this only
+    /// after the end: the first call by any process stores the present time as the marker's
+    /// modification time.
     pub(crate) fn since_end(&self) -> Option<Duration> {
         let file = File::open(&self.path).ok()?;
         let ended = file.metadata().and_then(|data| data.modified()).ok()?;
@@ -116,7 +127,8 @@ impl Marker {
     }
 
     pub(crate) fn remove(&self) {
-        // Another process may have removed it. One that stays only causes a refusal.
+        // Another process may have removed the marker. A marker that stays can only cause a
+        // refusal, so an error is ignored.
         let _ = fs::remove_file(&self.path);
     }
 }

@@ -6,9 +6,14 @@
 //! [`PeerFacts::unconfirmed`](crate::facts::PeerFacts::unconfirmed). Each resource has a directory,
 //! with a file for each other node, named by its address.
 //!
-//! The records are deleted at the next boot, and so is their subject: until this node has connected
-//! to the others again, no data here counts as up to date, and when it connects, DRBD 9 resyncs the
-//! marked blocks or clears the marks. An interrupted verify leaves marks without a report.
+//! A record that cannot be read, or that names no peer, counts as a difference. Otherwise real
+//! damage could be taken for harmless marks, and be resynced without a check of which replica is
+//! correct.
+//!
+//! The records vanish at the next boot, when they are no longer needed: until this node has
+//! connected to the others again, no data here counts as up to date, and when it connects, DRBD 9
+//! resyncs the marked blocks or clears the marks. An interrupted verify leaves marks without a
+//! report.
 //!
 //! Only DRBD's usermode helper needs this module.
 
@@ -19,11 +24,11 @@ use std::path::Path;
 
 use node_ops::files;
 
-/// Where the report is written.
+/// The runtime directory in which the handler records the differences.
 pub const DIR: &str = runtime_path!("differs");
 
-/// Instead of an address: it may concern any node.
-const ANY: &str = "any";
+/// The file name of a record for which DRBD named no peer. Such a record may concern any peer.
+const ANY_PEER: &str = "any";
 
 /// Records that this node's replica of a resource and that of `peer` differ.
 ///
@@ -33,35 +38,37 @@ const ANY: &str = "any";
 pub fn found(dir: &Path, resource: &str, peer: Option<IpAddr>, when: &str) -> node_ops::Result<()> {
     let dir = dir.join(resource);
     files::make_dirs(&dir, files::PRIVATE_DIR)?;
-    files::replace(&dir.join(name(peer)), when.as_bytes())
+    files::replace(&dir.join(record_file_name(peer)), when.as_bytes())
 }
 
-/// Whether the same was recorded within the last hour.
+/// Whether a difference from `peer` was already recorded within the last hour.
 #[must_use]
 pub fn is_recent(dir: &Path, resource: &str, peer: Option<IpAddr>) -> bool {
-    let recorded = fs::metadata(dir.join(resource).join(name(peer))).and_then(|m| m.modified());
+    let recorded =
+        fs::metadata(dir.join(resource).join(record_file_name(peer))).and_then(|m| m.modified());
     recorded.is_ok_and(|at| at.elapsed().is_ok_and(|age| age.as_secs() < 3600))
 }
 
-/// Deletes the record: a resync between the two starts, which repairs all marked blocks.
+/// Deletes the record of a difference from `peer`, because a resync between the two nodes is
+/// starting, and repairs all marked blocks.
 pub fn settled(dir: &Path, resource: &str, peer: Option<IpAddr>) {
-    // It may not exist.
-    let _ = fs::remove_file(dir.join(resource).join(name(peer)));
+    // The record may not exist, so an error is ignored.
+    let _ = fs::remove_file(dir.join(resource).join(record_file_name(peer)));
 }
 
 /// Whether a verify may have found a difference to the node with one of these addresses.
 pub(crate) fn may_have_found(dir: &Path, resource: &str, addresses: &[IpAddr]) -> bool {
     match fs::read_dir(dir.join(resource)) {
-        Ok(mut words) => words.any(|word| {
-            let about = word.map(|w| w.file_name().to_string_lossy().parse());
-            !matches!(about, Ok(Ok(address)) if !addresses.contains(&address))
+        Ok(mut entries) => entries.any(|entry| {
+            let peer_address = entry.map(|w| w.file_name().to_string_lossy().parse());
+            !matches!(peer_address, Ok(Ok(address)) if !addresses.contains(&address))
         }),
         Err(e) => e.kind() != ErrorKind::NotFound,
     }
 }
 
-fn name(peer: Option<IpAddr>) -> String {
-    peer.map_or_else(|| ANY.to_owned(), |address| address.to_string())
+fn record_file_name(peer: Option<IpAddr>) -> String {
+    peer.map_or_else(|| ANY_PEER.to_owned(), |address| address.to_string())
 }
 
 #[cfg(test)]
@@ -73,17 +80,17 @@ mod tests {
     fn what_is_not_about_another_node_counts() {
         let dir = tempfile::tempdir().unwrap();
         let [one, other] = ["10.0.254.1", "fd00::2"].map(|a| a.parse::<IpAddr>().unwrap());
-        let may = |address| may_have_found(dir.path(), "r0", &[address]);
-        assert!(!may(one) && !may(other));
+        let may_differ_from = |address| may_have_found(dir.path(), "r0", &[address]);
+        assert!(!may_differ_from(one) && !may_differ_from(other));
         found(dir.path(), "r0", Some(other), "then").unwrap();
-        assert!(!may(one) && may(other));
+        assert!(!may_differ_from(one) && may_differ_from(other));
         assert!(!may_have_found(dir.path(), "r1", &[other]));
         settled(dir.path(), "r0", Some(one));
-        assert!(may(other));
+        assert!(may_differ_from(other));
         settled(dir.path(), "r0", Some(other));
-        assert!(!may(other));
+        assert!(!may_differ_from(other));
         found(dir.path(), "r0", None, "then").unwrap();
-        assert!(may(one) && may(other));
+        assert!(may_differ_from(one) && may_differ_from(other));
         // An unreadable record does not prove that there is no difference.
         fs::write(dir.path().join("r2"), "").unwrap();
         assert!(may_have_found(dir.path(), "r2", &[one]));

@@ -101,6 +101,6 @@ pub fn record_owner(cluster: &Cluster, resource: &str, owner: &str) -> Result<()
     }
     let _lock = node.lock("failover-agent records the owner")?;
     let mut ledger = state.ledger()?;
-    ownership::owned_by(&mut ledger, owner);
+    ownership::record_peer_owns(&mut ledger, owner);
     state.write_ledger(&ledger)
 }

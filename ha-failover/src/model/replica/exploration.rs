@@ -1,47 +1,51 @@
-//! Explores the standings and the guards exhaustively, against a model of two nodes under DRBD 8.4's generation rules.
+//! Explores the standings and the guards exhaustively, against a model of two nodes under DRBD
+//! 8.4's generation rules. No reachable state may be a [`Violation`].
 //!
-//! Either node can lose power, and the link can fail, between any two steps and any number of times. A history has at
-//! most one bad block and one declared takeover. Fencing is `resource-and-stonith`.
+//! Either node can lose power, and the link can fail, between any two steps and any number of
+//! times. A history has at most one bad block and one declared takeover. Fencing is
+//! `resource-and-stonith`.
 
 mod drbd;
 mod operator;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
-use super::{Observed, Standing};
+use super::{Standing, StandingInputs};
 use crate::model::facts::Disk;
 use crate::state::guards::{Evidence, Guards, Lead};
 use drbd::Generations;
 
-/// Release 0.2.2 had no standing `Ahead` and no record of a lead, and every clean scrub lifted a verdict.
+/// The rules that the modelled nodes follow. The faulty rules of release 0.2.2 show that the
+/// exploration can find violations.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rules {
-    Present,
-    Released,
+    Current,
+    /// No standing `Ahead`, no record of a lead, and every clean scrub lifts a verdict of damage.
+    Release022,
 }
 
-/// The one block that can go bad.
+/// The kind of the single block that can go bad: a scrub can judge it only if it has a checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Block {
     Checksummed,
-    Unchecked,
+    WithoutChecksum,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Node {
     is_on: bool,
     is_primary: bool,
-    /// It is Primary, and waits for its peer to be fenced.
+    /// The node is Primary, and its I/O is suspended until its peer is fenced.
     is_suspended: bool,
-    /// It has stopped trying to connect.
+    /// The node has stopped trying to connect (StandAlone).
     stands_alone: bool,
-    /// It lost power as Primary, and has not been resynced since.
+    /// The node lost power as Primary, and has not been resynced since.
     has_crashed: bool,
     disk: Disk,
     /// DRBD knows that the peer's disk is Outdated or Inconsistent.
     peer_is_outdated: bool,
     generations: Generations,
-    /// It has acknowledged writes that the peer lacks.
+    /// The node has acknowledged writes that the peer lacks.
     has_own_writes: bool,
     has_bad_block: bool,
     is_owner: bool,
@@ -55,27 +59,31 @@ struct Node {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Link {
     Apart,
-    /// The target may have finished without the source knowing it.
+    /// A resync is running. Its target may have finished without the source knowing that yet.
     Resync {
         source: usize,
     },
     InSync,
 }
 
+/// One state of the modelled cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct World {
     nodes: [Node; 2],
     link: Link,
+    /// A resync has overwritten acknowledged writes that only its target had.
     has_lost_writes: bool,
-    has_declared: bool,
+    /// An operator has taken over with `--declare-data-current`.
+    has_declared_takeover: bool,
     /// The block that has gone bad, if any.
-    block: Option<Block>,
-    /// A verify has marked that block, so the next resync copies it.
-    is_marked: bool,
-    /// An operator has given its good version up.
-    is_given_up: bool,
+    bad_block: Option<Block>,
+    /// A verify has marked the bad block as out of sync, so the next resync copies it.
+    bad_block_is_marked: bool,
+    /// An operator has agreed to lose the good version of the bad block.
+    good_block_is_given_up: bool,
 }
 
+/// An event in the model. A `usize` is the index of the node on which it happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Write(usize),
@@ -113,7 +121,7 @@ impl Step {
                 Step::Write(n),
                 Step::PowerLoss(n),
                 Step::FindBadBlock(n, Block::Checksummed),
-                Step::FindBadBlock(n, Block::Unchecked),
+                Step::FindBadBlock(n, Block::WithoutChecksum),
                 Step::Boot(n),
                 Step::Stop(n),
                 Step::Start(n),
@@ -128,7 +136,8 @@ impl Step {
         all
     }
 
-    /// Whether it happens by itself or is a printed remedy, and gives no data up.
+    /// Whether the step happens by itself or is a remedy that the program prints, and gives up no
+    /// data.
     fn is_remedy(self) -> bool {
         use Step as S;
         !matches!(
@@ -148,8 +157,9 @@ impl Step {
 enum Violation {
     /// An acknowledged write is on neither disk, and was not saved.
     WriteOverwritten,
-    /// A node serves without an acknowledged write, and nobody has accepted that.
+    /// A node serves although it lacks an acknowledged write, and no operator has accepted that.
     ServesStaleData,
+    /// A resync has copied the bad block over its good version without an operator's consent.
     GoodBlockOverwritten,
     /// With both nodes available, the remedies do not reach a running service.
     NoService,
@@ -167,7 +177,7 @@ impl World {
             has_crashed: false,
             disk: Disk::UpToDate,
             peer_is_outdated: false,
-            generations: Generations::SHARED,
+            generations: Generations::IN_SYNC,
             has_own_writes: false,
             has_bad_block: false,
             is_owner: is_active,
@@ -180,10 +190,10 @@ impl World {
             nodes: [node(true), node(false)],
             link: Link::InSync,
             has_lost_writes: false,
-            has_declared: false,
-            block: None,
-            is_marked: false,
-            is_given_up: false,
+            has_declared_takeover: false,
+            bad_block: None,
+            bad_block_is_marked: false,
+            good_block_is_given_up: false,
         }
     }
 
@@ -194,28 +204,28 @@ impl World {
 
     fn standing(&self, n: usize, rules: Rules) -> Standing<'static> {
         let node = &self.nodes[n];
-        let may_lead = rules == Rules::Present && self.link == Link::Apart;
-        let observed = Observed {
+        let may_lead = rules == Rules::Current && self.link == Link::Apart;
+        let observed = StandingInputs {
             disk: node.disk,
             epoch: 0,
             outdated_by: None,
             record_unseen: false,
             resync_unconfirmed: node.resync_unconfirmed,
             split_brain: node.split_brain || node.guards.lead == Lead::Diverged,
-            served_alone: may_lead && node.is_owner && node.generations.is_own(),
+            served_alone: may_lead && node.is_owner && node.generations.has_own_generation(),
             refused_as_source: may_lead && node.has_refused_as_source(),
             was_current: node.was_current,
-            peer_waits: true,
+            peer_waits_for_fencing: true,
         };
         observed.standing()
     }
 
     /// Applies a transition of the guards, and returns whether it refuses a resync.
-    fn guard(&mut self, n: usize, evidence: Evidence, rules: Rules) -> bool {
-        if rules == Rules::Released && evidence == Evidence::UnreplicatedWrites {
+    fn apply_guards(&mut self, n: usize, evidence: Evidence, rules: Rules) -> bool {
+        if rules == Rules::Release022 && evidence == Evidence::UnreplicatedWrites {
             return false;
         }
-        let transition = self.nodes[n].guards.on(evidence);
+        let transition = self.nodes[n].guards.after(evidence);
         self.nodes[n].guards = transition.next;
         transition.refuses
     }
@@ -225,61 +235,63 @@ impl World {
         let is_stale = |n: usize| self.serves(n) && self.nodes[1 - n].has_own_writes;
         if self.has_lost_writes {
             Some(Violation::WriteOverwritten)
-        } else if !self.has_declared && (0..2).any(is_stale) {
+        } else if !self.has_declared_takeover && (0..2).any(is_stale) {
             Some(Violation::ServesStaleData)
-        } else if one.has_bad_block && other.has_bad_block && !self.is_given_up {
+        } else if one.has_bad_block && other.has_bad_block && !self.good_block_is_given_up {
             Some(Violation::GoodBlockOverwritten)
         } else {
             None
         }
     }
 
-    /// The node that has served without its peer, which has been off since.
+    /// Returns the node that has served without its peer, if that peer is still off.
     fn lone_survivor(&self) -> Option<usize> {
         (0..2).find(|&n| {
             let (node, peer) = (&self.nodes[n], &self.nodes[1 - n]);
-            !self.has_declared && !peer.is_on && node.has_own_writes
+            !self.has_declared_takeover && !peer.is_on && node.has_own_writes
         })
     }
 }
 
-/// Every reachable world, with the step that first reached it.
+/// The graph of all reachable worlds.
 struct Exploration {
     rules: Rules,
+    /// Each world, with the index of the world and the step from which it was first reached.
     worlds: Vec<(World, Option<(usize, Step)>)>,
-    /// For each world, those from which one remedy reaches it.
+    /// For each world, the indices of the worlds from which a single remedy leads to it, with that
+    /// remedy.
     remedied_from: Vec<Vec<(usize, Step)>>,
 }
 
 impl Exploration {
     fn run(rules: Rules) -> Self {
-        let mut all = Exploration {
+        let mut exploration = Exploration {
             rules,
             worlds: vec![(World::healthy(), None)],
             remedied_from: vec![Vec::new()],
         };
-        let mut known = HashMap::from([(World::healthy(), 0)]);
+        let mut index_of = HashMap::from([(World::healthy(), 0)]);
         let (steps, mut from) = (Step::all(), 0);
-        while let Some(&(world, _)) = all.worlds.get(from) {
+        while let Some(&(world, _)) = exploration.worlds.get(from) {
             for &step in steps.iter().filter(|_| world.violation().is_none()) {
                 let Some(next) = world.after(step, rules) else {
                     continue;
                 };
-                let to = *known.entry(next).or_insert_with(|| {
-                    all.worlds.push((next, Some((from, step))));
-                    all.remedied_from.push(Vec::new());
-                    all.worlds.len() - 1
+                let to = *index_of.entry(next).or_insert_with(|| {
+                    exploration.worlds.push((next, Some((from, step))));
+                    exploration.remedied_from.push(Vec::new());
+                    exploration.worlds.len() - 1
                 });
                 if step.is_remedy() {
-                    all.remedied_from[to].push((from, step));
+                    exploration.remedied_from[to].push((from, step));
                 }
             }
             from += 1;
         }
-        all
+        exploration
     }
 
-    /// For each world, whether the `allowed` remedies lead from it to a goal.
+    /// Returns, for each world, whether the `allowed` remedies lead from it to a goal.
     fn reaches(
         &self,
         is_goal: impl Fn(&World) -> bool,
@@ -297,7 +309,7 @@ impl Exploration {
         reaches
     }
 
-    /// The shortest history of each kind of violation.
+    /// Returns each kind of violation that occurs, with its shortest history.
     fn violations(&self) -> Vec<(Violation, Vec<Step>)> {
         let recovers = self.reaches(|world| (0..2).any(|n| world.serves(n)), |_| true);
         let starts_alone =
@@ -328,23 +340,24 @@ impl Exploration {
         steps
     }
 
-    fn takes(&self, wanted: Step) -> bool {
+    /// Whether the step is possible in at least one reachable world.
+    fn allows_step(&self, wanted: Step) -> bool {
         (self.worlds.iter()).any(|(world, _)| world.after(wanted, self.rules).is_some())
     }
 }
 
 #[test]
 fn nothing_is_overwritten_without_consent_and_the_remedies_reach_a_service() {
-    let all = Exploration::run(Rules::Present);
+    let all = Exploration::run(Rules::Current);
     assert_eq!(all.violations(), []);
     for step in Step::all() {
-        assert!(all.takes(step), "no history has {step:?}");
+        assert!(all.allows_step(step), "no history has {step:?}");
     }
 }
 
 #[test]
 fn the_rules_of_release_0_2_2_lose_data_and_strand_nodes() {
-    let found = Exploration::run(Rules::Released).violations();
+    let found = Exploration::run(Rules::Release022).violations();
     let history = |kind| {
         &found
             .iter()
@@ -355,7 +368,7 @@ fn the_rules_of_release_0_2_2_lose_data_and_strand_nodes() {
     let has = |kind, wanted: fn(&Step) -> bool| history(kind).iter().any(wanted);
     assert!(has(Violation::GoodBlockOverwritten, |step| matches!(
         step,
-        Step::FindBadBlock(_, Block::Unchecked)
+        Step::FindBadBlock(_, Block::WithoutChecksum)
     )));
     assert!(has(Violation::NoService, |step| matches!(
         step,

@@ -23,7 +23,7 @@ impl Node {
         let mut done = Done::already();
         if self.observed()?.role != Role::Primary {
             if self.ledger().map_err(|e| error(&e))?.claimed_in.is_some() {
-                self.record(ownership::takes_over)?;
+                self.record(ownership::record_takeover_start)?;
             }
             let mut retry = Retry::within(deadline);
             done = loop {

@@ -32,19 +32,19 @@ impl Node {
     }
 
     pub(super) fn record_released(&self) -> Performed {
-        let done = self.record(ownership::released)?;
+        let done = self.record(ownership::record_release)?;
         self.record_lead()?;
         Ok(done)
     }
 
     pub(super) fn record_peer_owns(&self, node: &str) -> Performed {
-        self.record(|ledger| ownership::owned_by(ledger, node))?;
+        self.record(|ledger| ownership::record_peer_owns(ledger, node))?;
         self.record_seen()
     }
 
     pub(super) fn record_wiped(&self) -> Performed {
         let ledger = self.state.ledger().map_err(|e| error(&e))?;
-        self.change("kept", || self.state.keep_ledger(&ledger))?
+        self.change("kept", || self.state.keep_wiped_ledger(&ledger))?
             .map_err(|e| error(&e))?;
         self.forget_disks()?;
         self.update_guards(Evidence::Replaced)?;
@@ -86,7 +86,7 @@ impl Node {
         let canonical = self.resource.canonical();
         let claim = ownership::claim(&ledger, old.as_ref(), &self.name, &self.boot_id, takeover);
         let epoch = claim.epoch;
-        if claim.already && old.as_ref().is_some_and(|o| o.placement == canonical) {
+        if claim.is_recorded && old.as_ref().is_some_and(|o| o.placement == canonical) {
             return Ok(Done::already().with_epoch(epoch));
         }
         let record = self.owner_record(&ledger, epoch, old.as_ref());
@@ -97,7 +97,7 @@ impl Node {
             }
             written => written.map(|()| Done::now()).map_err(|e| error(&e))?,
         };
-        ownership::claimed(&mut ledger, &self.name, epoch, &self.boot_id);
+        ownership::record_claim(&mut ledger, &self.name, epoch, &self.boot_id);
         self.change("ledger", || self.state.write_ledger(&ledger))?
             .map_err(|e| error(&e))?;
         Ok(done.with_epoch(epoch))

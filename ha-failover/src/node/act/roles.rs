@@ -127,7 +127,7 @@ impl Node {
             ledger.owner.as_ref() == Some(&self.name) && !seen.has_own_generation();
         if ledger.claimed_in.is_some() || looks_ahead_afterwards {
             self.record(|ledger| {
-                ownership::takes_over(ledger);
+                ownership::record_takeover_start(ledger);
                 ledger.unclaimed_generation |= looks_ahead_afterwards;
             })?;
         }

@@ -3,37 +3,39 @@
 use crate::base::finding::Code;
 use crate::model::action::Action;
 use crate::model::facts::Role;
-use crate::planner::{Planner, QUICK};
+use crate::planner::{Planner, QUICK_STEP_DEADLINE};
 
 impl Planner<'_> {
-    /// Checks the module, for requests that configure.
-    pub(in crate::planner) fn module(&mut self) {
+    /// Checks that the kernel module calls the right usermode helper, for requests that configure
+    /// DRBD. Plans to replace a wrong helper where that is safe, and refuses the request otherwise.
+    pub(in crate::planner) fn check_module(&mut self) {
         let module = &self.facts.module;
         self.check_helper_installed();
         if !module.loaded {
             return;
         }
-        if let Some(helper) = self.other_helper() {
+        if let Some(helper) = self.foreign_usermode_helper() {
             let wanted = module.wanted_helper.display();
-            let name = self.name();
-            let runs = self
+            let name = self.resource_name();
+            let has_primary = self
                 .facts
                 .drbd
                 .as_ref()
                 .is_some_and(|d| d.role == Role::Primary || d.primary_peer().is_some());
-            // drbd-utils has the module loaded at each boot, with drbdadm as its helper.
-            let managed =
+            // drbd-utils loads the module at each boot with drbdadm as its helper, so a wrong
+            // helper is normal for a resource that this program already manages.
+            let is_managed =
                 self.facts.ledger.owner.is_some() || !self.facts.ledger.backing.is_empty();
-            if !runs && (managed || self.facts.strangers.is_empty()) {
+            if !has_primary && (is_managed || self.facts.strangers.is_empty()) {
                 let helper = module.wanted_helper.clone();
-                self.step(Action::SetHelper { helper }, QUICK);
+                self.add_step(Action::SetHelper { helper }, QUICK_STEP_DEADLINE);
                 return;
             }
-            let remedy = if runs {
+            let remedy = if has_primary {
                 format!(
                     "{name} is active: run `failover adopt {name}` on {} nodes, the active \
                      node first; it sets the helper without downtime",
-                    if self.others().len() > 1 {
+                    if self.other_replica_nodes().len() > 1 {
                         "all"
                     } else {
                         "both"
@@ -68,8 +70,9 @@ impl Planner<'_> {
         }
     }
 
-    /// The program that the kernel calls for its handlers, if it is the wrong one.
-    pub(in crate::planner) fn other_helper(&self) -> Option<String> {
+    /// Returns the program that the kernel calls for DRBD's handlers, if it is not the wanted
+    /// helper.
+    pub(in crate::planner) fn foreign_usermode_helper(&self) -> Option<String> {
         let module = &self.facts.module;
         let wanted = module.wanted_helper.as_os_str();
         module.helper.clone().filter(|h| wanted != h.as_str())

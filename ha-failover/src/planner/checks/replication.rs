@@ -8,31 +8,36 @@ use crate::placement::listed;
 use crate::planner::Planner;
 
 impl<'a> Planner<'a> {
-    /// The resource in the kernel, or a finding that it is missing.
+    /// Returns the kernel's state of the resource, or adds an error and returns `None` if the
+    /// resource is down. Suspended I/O adds an error too, but the state is still returned.
     pub(in crate::planner) fn running_resource(&mut self) -> Option<&'a Drbd> {
-        let name = self.name();
-        let new = self
+        let name = self.resource_name();
+        let has_blank_disk = self
             .facts
             .disks
             .values()
             .any(|disk| matches!(disk, BackingDisk::Blank));
-        let first = self.here(if new { Run::Prepare } else { Run::Up });
+        let bring_up = self.remedy_here(if has_blank_disk {
+            Run::Prepare
+        } else {
+            Run::Up
+        });
         if !self.facts.module.loaded {
             self.error(
                 Code::ModuleNotLoaded,
                 "module drbd",
                 "the DRBD module is not loaded",
-                advice!("run {}; it loads the module", first),
+                advice!("run {}; it loads the module", bring_up),
             );
             return None;
         }
         match &self.facts.drbd {
             Some(drbd) => {
                 // A Secondary has no writes that could wait for a quorum.
-                let waits = drbd.role == Role::Primary || !drbd.lacks_quorum();
-                if let Some(by) = drbd.suspended.as_ref().filter(|_| waits) {
+                let writes_would_hang = drbd.role == Role::Primary || !drbd.lacks_quorum();
+                if let Some(by) = drbd.suspended.as_ref().filter(|_| writes_would_hang) {
                     let peer = match &drbd.apart()[..] {
-                        [] => self.peer(),
+                        [] => self.peer_names_text(),
                         apart => listed(apart),
                     };
                     let remedy = if drbd.suspended_for_fencing {
@@ -60,7 +65,7 @@ impl<'a> Planner<'a> {
                         Code::ResourceDown,
                         &name,
                         "not configured in the kernel",
-                        advice!("run {}", first),
+                        advice!("run {}", bring_up),
                     );
                 }
                 None
@@ -68,18 +73,20 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// All other replicas must be connected.
-    pub(in crate::planner) fn connected(&mut self, drbd: &Drbd) {
-        let others = self.others();
-        self.connected_to(drbd, &others);
+    /// Refuses the request unless all other replicas are connected.
+    pub(in crate::planner) fn check_all_connected(&mut self, drbd: &Drbd) {
+        let others = self.other_replica_nodes();
+        self.check_connected_to(drbd, &others);
     }
 
-    pub(in crate::planner) fn connected_to(&mut self, drbd: &Drbd, nodes: &[&str]) {
-        let name = self.name();
+    /// Refuses the request unless all of `nodes` are connected, and names the likely cause.
+    pub(in crate::planner) fn check_connected_to(&mut self, drbd: &Drbd, nodes: &[&str]) {
+        let name = self.resource_name();
         let mut apart = nodes.iter().filter(|n| !drbd.connected_to(n)).peekable();
-        // One side may keep trying to connect (9).
+        // Under DRBD 9 one side of a split brain may keep trying to connect, so the report of the
+        // split brain is checked before the state of the connection.
         if apart.peek().is_some() && self.facts.split_brain.is_some() {
-            self.split_brain();
+            self.report_split_brain();
             return;
         }
         for peer in apart {
@@ -96,7 +103,7 @@ impl<'a> Planner<'a> {
                     ),
                     advice!(
                         "compare `failover status` on both nodes; if nothing diverged, run {}",
-                        self.here(Run::Up)
+                        self.remedy_here(Run::Up)
                     ),
                 );
             } else {
@@ -110,9 +117,9 @@ impl<'a> Planner<'a> {
         }
     }
 
-    pub(in crate::planner) fn split_brain(&mut self) {
-        let name = self.name();
-        let peer = self.peer();
+    pub(in crate::planner) fn report_split_brain(&mut self) {
+        let name = self.resource_name();
+        let peer = self.peer_names_text();
         let when = self.facts.split_brain.clone().unwrap_or_default();
         self.error(
             Code::SplitBrain,
@@ -126,9 +133,10 @@ impl<'a> Planner<'a> {
         );
     }
 
-    pub(in crate::planner) fn local_disk(&mut self, drbd: &Drbd) {
+    /// Refuses the request unless all local disks are UpToDate.
+    pub(in crate::planner) fn check_local_disks(&mut self, drbd: &Drbd) {
         let node = &self.facts.node;
-        let name = self.name();
+        let name = self.resource_name();
         if drbd.all_disks(Disk::UpToDate) {
             return;
         }
@@ -156,19 +164,20 @@ impl<'a> Planner<'a> {
         );
     }
 
-    /// Two replicas that differ although both count as UpToDate: it is not known which one is
-    /// right.
+    /// Reports that this replica and that of `peer` differ although both count as UpToDate. It is
+    /// not known which of them is correct.
     pub(in crate::planner) fn report_out_of_sync(&mut self, kib: u64, peer: &str) {
         let size = human::kib(kib);
-        let name = self.name();
-        // It refuses a planned change, but does not keep the service down.
-        let active = |drbd: &Drbd| drbd.role == Role::Primary || drbd.primary_peer().is_some();
-        let add = if self.facts.drbd.as_ref().is_some_and(active) {
+        let name = self.resource_name();
+        // While a node is active, the difference refuses a planned change. Otherwise it is only a
+        // warning, so that it does not keep the service down.
+        let has_primary = |drbd: &Drbd| drbd.role == Role::Primary || drbd.primary_peer().is_some();
+        let add_finding = if self.facts.drbd.as_ref().is_some_and(has_primary) {
             Self::error
         } else {
             Self::warn
         };
-        add(
+        add_finding(
             self,
             Code::OutOfSync,
             name.clone(),
@@ -183,10 +192,11 @@ impl<'a> Planner<'a> {
         );
     }
 
-    /// Connected, and this node's data is the newest: resyncs to other nodes may still be active.
+    /// Checks that a connected node has the newest data. A running resync from this node to a peer
+    /// is only a warning.
     pub(in crate::planner) fn check_local_data_newest(&mut self, drbd: &Drbd) {
-        self.local_disk(drbd);
-        let name = self.name();
+        self.check_local_disks(drbd);
+        let name = self.resource_name();
         for (peer, copy) in drbd.copies().filter(|(_, c)| c.connected()) {
             if let Some(kib) = drbd.differs_from(peer) {
                 self.report_out_of_sync(kib, peer);
@@ -206,34 +216,34 @@ impl<'a> Planner<'a> {
                         "the disk of {peer} is resyncing; there is no redundancy until it \
                      finishes"
                     ),
-                    advice!("{} waits for it", self.here(Run::WaitSync)),
+                    advice!("{} waits for it", self.remedy_here(Run::WaitSync)),
                 );
             }
         }
     }
 
-    /// This node and another one must have identical, complete data.
-    pub(in crate::planner) fn in_sync_with(&mut self, drbd: &Drbd, peer: &str) {
-        self.local_disk(drbd);
-        self.copy_in_sync(drbd, peer);
+    /// Refuses the request unless this node and `peer` have identical, complete data.
+    pub(in crate::planner) fn check_in_sync_with(&mut self, drbd: &Drbd, peer: &str) {
+        self.check_local_disks(drbd);
+        self.check_peer_replica(drbd, peer);
     }
 
-    /// All replicas must be identical and complete.
-    pub(in crate::planner) fn all_in_sync(&mut self, drbd: &Drbd) {
-        self.local_disk(drbd);
-        for peer in self.others() {
-            self.copy_in_sync(drbd, peer);
+    /// Refuses the request unless all replicas are identical and complete.
+    pub(in crate::planner) fn check_all_in_sync(&mut self, drbd: &Drbd) {
+        self.check_local_disks(drbd);
+        for peer in self.other_replica_nodes() {
+            self.check_peer_replica(drbd, peer);
         }
     }
 
-    fn copy_in_sync(&mut self, drbd: &Drbd, peer: &str) {
+    fn check_peer_replica(&mut self, drbd: &Drbd, peer: &str) {
         let Some(copy) = drbd.peers.get(peer).filter(|p| p.connected()) else {
             return;
         };
         if let Some(kib) = drbd.differs_from(peer) {
             self.report_out_of_sync(kib, peer);
         }
-        let name = self.name();
+        let name = self.resource_name();
         if !copy.has_all() {
             let states: Vec<_> = copy
                 .volumes

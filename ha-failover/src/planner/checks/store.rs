@@ -12,7 +12,8 @@ impl Planner<'_> {
         self.check_startable_without(|container| container.kept_stopped);
     }
 
-    /// The same, apart from the needs of the containers that stay stopped.
+    /// Checks whether the store could be mounted and the containers started here, ignoring the
+    /// configuration and bridges of the containers for which `stays_stopped` holds.
     pub(in crate::planner) fn check_startable_without(
         &mut self,
         stays_stopped: fn(&ContainerFacts) -> bool,
@@ -23,19 +24,19 @@ impl Planner<'_> {
             self.error(
                 Code::StoreMountedElsewhere,
                 place.display().to_string(),
-                format!("the device of {} is mounted here too", self.name()),
+                format!("the device of {} is mounted here too", self.resource_name()),
                 "unmount it",
             );
         }
         if let Some(store) = &mount.store {
-            self.mounted_store(&store.clone());
+            self.check_mounted_store(&store.clone());
         }
         let facts = self.facts;
         let configured = facts.containers.iter().filter(|(_, c)| !stays_stopped(c));
         let configured =
             configured.flat_map(|(name, c)| c.bridges.iter().map(move |b| (&**name, &**b)));
         let needs = readiness::placed_bridges(self.resource).chain(configured);
-        self.report(readiness::bridges(needs, |name| {
+        self.add_findings(readiness::bridges(needs, |name| {
             facts.bridges.get(name) != Some(&false)
         }));
         for (name, container) in &self.facts.containers {
@@ -67,9 +68,9 @@ impl Planner<'_> {
         }
     }
 
-    /// While a commit of another Btrfs waits for suspended writes, it holds the device lock of that
-    /// file system, which every mount of a Btrfs needs (`btrfs_free_stale_devices`, seen with Linux
-    /// 6.1).
+    /// Warns that another resource with suspended I/O may block the mount. While a commit of
+    /// another Btrfs waits for suspended writes, it holds that file system's device lock, which
+    /// every mount of a Btrfs needs (`btrfs_free_stale_devices`, seen with Linux 6.1).
     fn warn_of_suspended_stores(&mut self) {
         for other in &self.facts.held {
             self.warn(
@@ -84,7 +85,12 @@ impl Planner<'_> {
         }
     }
 
-    pub(in crate::planner) fn mounted_store(&mut self, store: &crate::model::facts::StoreMount) {
+    /// Checks that the mounted store is a writable Btrfs, and is the file system that the ledger
+    /// records.
+    pub(in crate::planner) fn check_mounted_store(
+        &mut self,
+        store: &crate::model::facts::StoreMount,
+    ) {
         let point = self.resource.mount.display().to_string();
         if store.fs_type != "btrfs" {
             self.error(
@@ -137,7 +143,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Checks the mount point.
+    /// Checks that the mount point is an empty directory, or has the store mounted on it.
     pub(in crate::planner) fn check_mount_point(&mut self) {
         let point = self.resource.mount.display().to_string();
         let mount = &self.facts.mount;
@@ -157,7 +163,10 @@ impl Planner<'_> {
                 // These may be a peer's facts, and its symbolic links may differ from the local ones.
                 self.resource.written_mount.display().to_string(),
                 "the mount point is not a directory",
-                advice!("run {} or create the directory", self.here(Run::Prepare)),
+                advice!(
+                    "run {} or create the directory",
+                    self.remedy_here(Run::Prepare)
+                ),
             );
         } else if mount.store.is_none() && mount.point_has_entries {
             self.error(
@@ -169,7 +178,9 @@ impl Planner<'_> {
         }
     }
 
-    pub(in crate::planner) fn holders(&mut self) {
+    /// Refuses the request if anything besides the placed containers uses the store, because the
+    /// unmount or the demotion would then fail.
+    pub(in crate::planner) fn check_store_holders(&mut self) {
         self.findings.extend(self.facts.unplaced(self.resource));
         for holder in &self.facts.mount.holders {
             self.error(

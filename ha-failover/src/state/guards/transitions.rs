@@ -1,12 +1,22 @@
-//! The transitions of the two records by which a node refuses a resync. DRBD's handler and the commands share them.
+//! The transitions of the two records by which a node refuses a resync. DRBD's usermode helper and
+//! the commands share them, and `model::replica::exploration` checks them exhaustively.
+//!
+//! A replica with a lead must not become the target of a resync, because it has the only copy of
+//! some acknowledged writes. The lead ends only when a resync to the peer starts, both replicas are
+//! in sync, an operator discards those writes, or the replica is replaced.
+//!
+//! A replica with a verdict of damage must not become the source of a resync, because it would copy
+//! bad blocks over the peer's good blocks. The verdict ends only when it is refuted or overruled,
+//! or the replica is overwritten or replaced. Being in sync does not end it.
 
 /// The record that this replica has writes that its peer lacks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) enum Lead {
     #[default]
     None,
+    /// This replica has writes that its peer lacks.
     Ahead,
-    /// The peer has written too.
+    /// Both this replica and the peer have writes that the other lacks.
     Diverged,
 }
 
@@ -15,18 +25,21 @@ pub(crate) enum Lead {
 pub(crate) enum Suspicion {
     #[default]
     None,
+    /// The verdict of damage is recorded.
     Recorded,
-    /// It has also ended a handshake of this boot, which had outdated the peer.
+    /// The verdict is recorded, and because of it this node has refused a resync in this boot. The
+    /// handshake before that refusal has outdated the peer.
     RefusedAsSource,
 }
 
+/// The state of both records of one replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Guards {
     pub(crate) lead: Lead,
     pub(crate) damage: Suspicion,
 }
 
-/// The evidence for a transition.
+/// An observation or decision that may change the records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Evidence {
     /// DRBD's metadata has a generation and writes that the disconnected peer lacks.
@@ -35,15 +48,17 @@ pub(crate) enum Evidence {
     SplitBrain,
     /// DRBD is about to resync the peer from this replica.
     BecomesSource,
-    /// The same, for another peer than the one from which this replica has diverged.
+    /// DRBD is about to resync a peer from this replica, but not the peer from which this replica
+    /// has diverged. The lead over that other peer must remain.
     BecomesSourceOfThird,
     /// DRBD is about to overwrite this replica.
     BecomesTarget,
     /// The nodes are connected, and both have all writes.
     InSync,
-    /// A check has covered every block of the verdict and found none damaged, or an operator gives the peer's version up.
+    /// A check has covered every block of the verdict and found none damaged, or an operator has
+    /// given up the peer's version of the blocks.
     DamageRefuted,
-    /// An operator gives this replica's own writes up.
+    /// An operator has given up the writes that only this replica has.
     WritesDiscarded,
     /// The replica was wiped or replaced.
     Replaced,
@@ -58,7 +73,8 @@ pub(crate) struct Transition {
 }
 
 impl Guards {
-    pub(crate) fn on(self, evidence: Evidence) -> Transition {
+    /// Returns the records after `evidence`, and whether the announced resync is refused.
+    pub(crate) fn after(self, evidence: Evidence) -> Transition {
         use Evidence as E;
         use Suspicion as S;
         let (lead, damage, refuses) = match (evidence, self.lead, self.damage) {

@@ -4,19 +4,23 @@ use super::{Evidence, Link, Node, Rules, World};
 use crate::model::facts::Disk;
 use crate::state::guards::Suspicion;
 
-/// The current UUID, the bitmap UUID, and two of the history. 0 is none.
+/// A node's generation UUIDs: the current UUID, the bitmap UUID, and two history UUIDs. The value 0
+/// means that there is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Generations([u8; 4]);
 
 const CURRENT: usize = 0;
 const BITMAP: usize = 1;
-/// Above every number that [`World::renumbered`] leaves.
-const FRESH: u8 = 100;
+/// The UUID of a new generation. It is above every number that [`World::renumbered`] assigns, so it
+/// differs from all existing UUIDs.
+const FRESH_UUID: u8 = 100;
 
 impl Generations {
-    pub(super) const SHARED: Self = Generations([1, 0, 2, 0]);
+    /// The UUIDs of two nodes that are in sync.
+    pub(super) const IN_SYNC: Self = Generations([1, 0, 2, 0]);
 
-    pub(super) fn is_own(self) -> bool {
+    /// Whether the node has begun a generation that its peer lacks.
+    pub(super) fn has_own_generation(self) -> bool {
         self.0[BITMAP] != 0
     }
 
@@ -30,19 +34,20 @@ impl Generations {
     }
 
     /// Begins a generation, unless the peer already lacks the current one.
-    pub(super) fn leave_peer(&mut self) {
-        if !self.is_own() {
+    pub(super) fn begin_unless_ahead(&mut self) {
+        if !self.has_own_generation() {
             self.begin();
         }
     }
 
-    /// `drbdsetup new-current-uuid`.
+    /// Begins a new generation, as `drbdsetup new-current-uuid` does.
     pub(super) fn begin(&mut self) {
         self.set_bitmap(self.0[CURRENT]);
-        self.0[CURRENT] = FRESH;
+        self.0[CURRENT] = FRESH_UUID;
     }
 }
 
+/// The result of comparing the generation UUIDs of both nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Comparison {
     Same,
@@ -75,31 +80,35 @@ impl World {
         self
     }
 
-    /// The rules of `drbd_uuid_compare`, by their numbers.
-    pub(super) fn compare(&self) -> Comparison {
+    /// Decides which node has the newer data, as the kernel's `drbd_uuid_compare` does. The
+    /// comments below give the numbers of its rules.
+    pub(super) fn compare_generations(&self) -> Comparison {
         let uuids = self.nodes.map(|node| node.generations.0);
-        let either = |holds: &dyn Fn(usize) -> bool| (0..2).find(|&n| holds(n));
+        let node_where = |holds: &dyn Fn(usize) -> bool| (0..2).find(|&n| holds(n));
         if uuids[0][CURRENT] == uuids[1][CURRENT] {
-            // 34 to 37: one has missed the end of a resync. 40: one was Primary when it lost power.
-            let missed_end = either(&|n| self.nodes[n].generations.is_own());
-            let newer = missed_end.or(either(&|n| self.nodes[n].has_crashed));
+            // Rules 34 to 37: a node has missed the end of a resync. Rule 40: a node was Primary
+            // when it lost power.
+            let missed_end = node_where(&|n| self.nodes[n].generations.has_own_generation());
+            let newer = missed_end.or(node_where(&|n| self.nodes[n].has_crashed));
             return newer.map_or(Comparison::Same, Comparison::Newer);
         }
-        // 50 to 80: one has the other's current UUID as its bitmap UUID, or in its history. 90 and 100: neither has.
-        let newer = either(&|n| uuids[n][BITMAP..].contains(&uuids[1 - n][CURRENT]));
+        // Rules 50 to 80: a node has its peer's current UUID as its bitmap UUID, or in its history.
+        // Rules 90 and 100: neither node has, which is a split brain.
+        let newer = node_where(&|n| uuids[n][BITMAP..].contains(&uuids[1 - n][CURRENT]));
         newer.map_or(Comparison::SplitBrain, Comparison::Newer)
     }
 
-    /// The nodes meet. `victim` connects with `--discard-my-data`.
+    /// Connects the nodes, and starts the resync that DRBD and the guards allow. The node `victim`
+    /// connects with `--discard-my-data`.
     pub(super) fn handshake(&mut self, victim: Option<usize>, rules: Rules) {
         let inconsistent = (0..2).find(|&n| self.nodes[n].disk == Disk::Inconsistent);
-        let source = match (inconsistent, self.compare(), victim) {
+        let source = match (inconsistent, self.compare_generations(), victim) {
             (Some(n), ..) | (_, Comparison::SplitBrain, Some(n)) => 1 - n,
             (_, Comparison::Newer(n), _) => n,
-            (_, Comparison::Same, _) => return self.settle(rules),
+            (_, Comparison::Same, _) => return self.become_in_sync(rules),
             (_, Comparison::SplitBrain, None) => {
                 for n in 0..2 {
-                    self.guard(n, Evidence::SplitBrain, rules);
+                    self.apply_guards(n, Evidence::SplitBrain, rules);
                     (self.nodes[n].split_brain, self.nodes[n].stands_alone) = (true, true);
                 }
                 return;
@@ -113,21 +122,21 @@ impl World {
         self.nodes[target].disk = self.nodes[target].disk.min(Disk::Outdated);
         self.nodes[source].disk = Disk::UpToDate;
         self.nodes[source].is_suspended = false;
-        if self.guard(source, Evidence::BecomesSource, rules) {
+        if self.apply_guards(source, Evidence::BecomesSource, rules) {
             self.nodes[source].stands_alone = true;
             if self.nodes[source].is_primary {
                 self.continue_alone(source);
             }
             return;
         }
-        // Both take the resync's UUID before the target's handler runs.
-        self.nodes[source].generations.set_bitmap(FRESH);
-        self.nodes[target].generations.0[..=BITMAP].copy_from_slice(&[FRESH, 0]);
+        // Both nodes take the resync's UUID before the target's handler runs.
+        self.nodes[source].generations.set_bitmap(FRESH_UUID);
+        self.nodes[target].generations.0[..=BITMAP].copy_from_slice(&[FRESH_UUID, 0]);
         (
             self.nodes[source].peer_is_outdated,
             self.nodes[source].split_brain,
         ) = (true, false);
-        let is_refused = self.guard(target, Evidence::BecomesTarget, rules);
+        let is_refused = self.apply_guards(target, Evidence::BecomesTarget, rules);
         let node = &mut self.nodes[target];
         (node.split_brain, node.stands_alone) = (is_refused, is_refused);
         if !is_refused {
@@ -145,7 +154,7 @@ impl World {
         target.generations = Generations([current, 0, resync, history]);
         (target.disk, target.has_crashed, target.was_current) = (Disk::UpToDate, false, true);
         self.has_lost_writes |= target.has_own_writes;
-        if std::mem::take(&mut self.is_marked) {
+        if std::mem::take(&mut self.bad_block_is_marked) {
             target.has_bad_block = from.has_bad_block;
         }
         self.nodes[source].has_own_writes = false;
@@ -153,14 +162,14 @@ impl World {
 
     pub(super) fn source_finishes(&mut self, source: usize, rules: Rules) {
         self.nodes[source].generations.set_bitmap(0);
-        self.settle(rules);
+        self.become_in_sync(rules);
     }
 
-    /// Both are connected and UpToDate, and a command has seen that.
-    fn settle(&mut self, rules: Rules) {
+    /// Makes both nodes connected and UpToDate, and records that as a command on each node would.
+    fn become_in_sync(&mut self, rules: Rules) {
         self.link = Link::InSync;
         for n in 0..2 {
-            self.guard(n, Evidence::InSync, rules);
+            self.apply_guards(n, Evidence::InSync, rules);
             let peer_serves = self.nodes[1 - n].is_primary;
             let node = &mut self.nodes[n];
             node.is_owner &= !peer_serves;
@@ -169,7 +178,8 @@ impl World {
         }
     }
 
-    pub(super) fn part(&mut self) {
+    /// Breaks the link. A Primary suspends its I/O unless it knows that its peer is outdated.
+    pub(super) fn break_link(&mut self) {
         if std::mem::replace(&mut self.link, Link::Apart) != Link::Apart {
             for node in self.nodes.iter_mut().filter(|node| node.is_primary) {
                 node.is_suspended = !node.peer_is_outdated;
@@ -177,17 +187,18 @@ impl World {
         }
     }
 
-    /// The `fence-peer` handler has answered that the peer is off or outdated.
+    /// Lets node `n` write as Primary, after the `fence-peer` handler has answered that the peer is
+    /// off or outdated.
     pub(super) fn continue_alone(&mut self, n: usize) {
         let node = &mut self.nodes[n];
         (node.is_primary, node.is_suspended, node.disk) = (true, false, Disk::UpToDate);
         node.peer_is_outdated = true;
-        node.generations.leave_peer();
+        node.generations.begin_unless_ahead();
     }
 
-    /// The node loses power, and with it all that is not on its disks.
+    /// Cuts the power of node `n`, which forgets everything that is not on its disks.
     pub(super) fn power_off(&mut self, n: usize) {
-        self.part();
+        self.break_link();
         let node = &mut self.nodes[n];
         node.has_crashed |= node.is_primary;
         if node.disk == Disk::UpToDate && !node.peer_is_outdated {

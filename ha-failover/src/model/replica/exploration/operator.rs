@@ -5,12 +5,13 @@ use super::{Block, Evidence, Link, Rules, Standing, Step, World};
 use crate::model::facts::Disk;
 use crate::state::guards::{Lead, Suspicion};
 
+/// Returns `None` unless the precondition of a step holds, so that `?` rejects the step.
 fn require(holds: bool) -> Option<()> {
     holds.then_some(())
 }
 
 impl World {
-    /// The world after a step; `None` if that is impossible or refused.
+    /// Returns the world after `step`, or `None` if the step is impossible or refused.
     pub(super) fn after(mut self, step: Step, rules: Rules) -> Option<Self> {
         let both_on = self.nodes.iter().all(|node| node.is_on);
         match step {
@@ -25,11 +26,11 @@ impl World {
             }
             Step::LinkLoss => {
                 require(self.link != Link::Apart)?;
-                self.part();
+                self.break_link();
             }
             Step::FindBadBlock(n, block) => self.verify(n, block, rules)?,
             Step::Boot(n) => {
-                // This is also `up`, on a node that stands alone.
+                // The step also stands for `failover up` on a running node that is StandAlone.
                 require(!self.nodes[n].is_on || self.nodes[n].stands_alone)?;
                 (self.nodes[n].is_on, self.nodes[n].stands_alone) = (true, false);
                 self.record_lead(n, rules);
@@ -59,42 +60,48 @@ impl World {
             Step::Start(n) => self.start(n, rules)?,
             Step::Takeover(n) => self.take_over(n, false, rules)?,
             Step::DeclaredTakeover(n) => {
-                require(!self.has_declared && self.nodes[n].disk != Disk::Inconsistent)?;
-                self.has_declared = true;
+                require(!self.has_declared_takeover && self.nodes[n].disk != Disk::Inconsistent)?;
+                self.has_declared_takeover = true;
                 self.take_over(n, true, rules)?;
             }
             Step::RestoreFile(n) => {
-                require(self.serves(n) && self.block == Some(Block::Checksummed))?;
+                require(self.serves(n) && self.bad_block == Some(Block::Checksummed))?;
                 self.nodes[n].has_bad_block = false;
             }
             Step::Scrub(n) => {
                 require(self.serves(n) && self.nodes[n].guards.damage != Suspicion::None)?;
-                let is_covered = self.block == Some(Block::Checksummed);
+                let is_covered = self.bad_block == Some(Block::Checksummed);
                 let is_clean = !(is_covered && self.nodes[n].has_bad_block);
-                require(is_clean && (is_covered || rules == Rules::Released))?;
-                self.guard(n, Evidence::DamageRefuted, rules);
+                require(is_clean && (is_covered || rules == Rules::Release022))?;
+                self.apply_guards(n, Evidence::DamageRefuted, rules);
             }
             Step::OverwritePeer(n) => {
                 require(self.serves(n) && self.nodes[n].guards.damage != Suspicion::None)?;
-                self.is_given_up = true;
-                self.guard(n, Evidence::DamageRefuted, rules);
+                self.good_block_is_given_up = true;
+                self.apply_guards(n, Evidence::DamageRefuted, rules);
             }
             Step::ResolveSplitBrain { victim } => {
                 require(both_on && self.link == Link::Apart)?;
-                self.resolve(victim, rules)?;
+                self.resolve_split_brain(victim, rules)?;
             }
         }
         Some(self.renumbered())
     }
 
-    /// The active node judges its own version. A standby's block that has a checksum is repaired at once, which is left out.
-    fn verify(&mut self, bad: usize, block: Block, rules: Rules) -> Option<()> {
+    /// Lets a block go bad on node `bad_node`, and a verify find it. The active node judges its own
+    /// version of the block. The product repairs a standby's checksummed block at once, which the
+    /// model leaves out.
+    fn verify(&mut self, bad_node: usize, block: Block, rules: Rules) -> Option<()> {
         let active = (0..2).find(|&n| self.serves(n))?;
-        require(self.link == Link::InSync && self.block.is_none())?;
-        (self.block, self.is_marked, self.nodes[bad].has_bad_block) = (Some(block), true, true);
+        require(self.link == Link::InSync && self.bad_block.is_none())?;
+        (
+            self.bad_block,
+            self.bad_block_is_marked,
+            self.nodes[bad_node].has_bad_block,
+        ) = (Some(block), true, true);
         let is_suspected = match block {
-            Block::Checksummed => bad == active,
-            Block::Unchecked => rules == Rules::Present,
+            Block::Checksummed => bad_node == active,
+            Block::WithoutChecksum => rules == Rules::Current,
         };
         if is_suspected {
             self.nodes[active].guards.damage = Suspicion::Recorded;
@@ -107,11 +114,11 @@ impl World {
         if self.link == Link::Apart
             && !node.is_primary
             && node.disk >= Disk::Outdated
-            && node.generations.is_own()
+            && node.generations.has_own_generation()
         {
-            self.guard(n, Evidence::UnreplicatedWrites, rules);
+            self.apply_guards(n, Evidence::UnreplicatedWrites, rules);
             if node.split_brain {
-                self.guard(n, Evidence::SplitBrain, rules);
+                self.apply_guards(n, Evidence::SplitBrain, rules);
             }
         }
     }
@@ -144,7 +151,7 @@ impl World {
         let node = self.nodes[n];
         require(node.is_on && self.link == Link::Apart && !self.serves(n))?;
         let is_allowed = match self.standing(n, rules) {
-            // This only resumes its writes.
+            // On a Primary, a takeover only resumes the suspended writes.
             _ if node.is_primary => true,
             Standing::Ahead { .. } => true,
             Standing::Current => node.disk == Disk::UpToDate,
@@ -152,8 +159,12 @@ impl World {
         };
         require(is_allowed != is_declared)?;
         self.power_off(1 - n);
-        let is_explained = self.block == Some(Block::Checksummed) && !node.has_bad_block;
-        if self.is_marked && !node.is_owner && !is_explained && !self.is_given_up {
+        let is_explained = self.bad_block == Some(Block::Checksummed) && !node.has_bad_block;
+        if self.bad_block_is_marked
+            && !node.is_owner
+            && !is_explained
+            && !self.good_block_is_given_up
+        {
             self.nodes[n].guards.damage = Suspicion::Recorded;
         }
         self.continue_alone(n);
@@ -163,19 +174,21 @@ impl World {
         Some(())
     }
 
-    /// The victim's writes are saved, and so no longer count.
-    fn resolve(&mut self, victim: usize, rules: Rules) -> Option<()> {
+    /// Models `resolve-split-brain`. The victim's writes are saved first, so overwriting them does
+    /// not count as a loss.
+    fn resolve_split_brain(&mut self, victim: usize, rules: Rules) -> Option<()> {
         let survivor = 1 - victim;
         let is_reported = |n: usize| self.standing(n, rules) == Standing::Diverged;
         require((0..2).any(is_reported))?;
         self.nodes[victim].has_own_writes = false;
-        self.is_given_up |= self.is_marked && self.nodes[survivor].guards.damage == Suspicion::None;
-        self.guard(victim, Evidence::WritesDiscarded, rules);
+        self.good_block_is_given_up |=
+            self.bad_block_is_marked && self.nodes[survivor].guards.damage == Suspicion::None;
+        self.apply_guards(victim, Evidence::WritesDiscarded, rules);
         let node = &mut self.nodes[victim];
         (node.is_primary, node.is_suspended, node.is_owner) = (false, false, false);
-        node.generations.leave_peer();
+        node.generations.begin_unless_ahead();
         *self = self.renumbered();
-        let is_missed = self.compare() != Comparison::SplitBrain;
+        let is_missed = self.compare_generations() != Comparison::SplitBrain;
         if is_missed && self.nodes[survivor].guards.lead == Lead::Diverged {
             self.nodes[survivor].generations.begin();
             *self = self.renumbered();
