@@ -1,4 +1,29 @@
 //! The state machine of a node for one resource, as owner or as standby.
+//!
+//! This module tracks the record, the lease and the request in flight. `owner` and `standby` choose
+//! the next action from that state. Rule numbers refer to the list in the crate's documentation.
+//!
+//! # Invariants
+//!
+//! The lease counts from the time at which a confirmed renewal was sent, never from its response
+//! (rule 3). A response can be delayed for any time. An owner that counted from the response could
+//! still answer clients after its successor has finished waiting.
+//!
+//! Each poll of a Primary first checks whether the node must step down, even while a request is in
+//! flight. Otherwise a slow engine would keep the service running beyond the lease.
+//!
+//! The agent waits for at most one request, and accepts only the response with that request's
+//! ticket (rule 8). An older response would be taken as confirmation of a change that the engine
+//! never made.
+//!
+//! A swap without a response may have happened, or may still happen. The agent therefore discards
+//! its copy of the record, and counts every node that the swap would make current as a possible
+//! successor until a swap of its own has succeeded. Otherwise rule 5 could keep the owner active
+//! while a node that it cannot see takes over.
+//!
+//! Fencing evidence is valid for one revision of the record, and only this node's own swaps carry
+//! it to the next revision (rule 8). Any other change may come from the fenced node after a
+//! restart, and stale evidence would skip the wait for a node that is active again.
 
 mod client_lease;
 mod owner;
@@ -41,7 +66,7 @@ pub struct Config {
     pub grace: Duration,
     /// Rule 5: the owner stays active without the engine while it is connected to every node that
     /// could take over. DRBD notices a lost connection within this time (twice `ping-int`, plus
-    /// `ping-timeout`). `None`: it stops.
+    /// `ping-timeout`). With `None`, an owner that cannot reach the engine steps down.
     pub notices_loss: Option<Duration>,
 }
 
@@ -53,10 +78,11 @@ impl Config {
     ///
     /// [`ErrorKind::Config`] with the times that are inconsistent.
     pub fn check(&self) -> Result<()> {
-        let wrong = |why: String| Err(Error::new(ErrorKind::Config, "failover timeouts", why));
+        let config_error =
+            |why: String| Err(Error::new(ErrorKind::Config, "failover timeouts", why));
         let needed = 2 * (self.renew + self.patience) + self.stop + self.margin;
         if needed >= self.lease {
-            return wrong(format!(
+            return config_error(format!(
                 "a lease of {:?} is too short: two renewals, {:?} each including the timeout, {:?} to step down and a \
                  margin of {:?} need more than {needed:?}",
                 self.lease,
@@ -67,7 +93,7 @@ impl Config {
         }
         match self.notices_loss {
             Some(loss) if loss + self.renew + self.stop + self.margin >= self.lease => {
-                wrong(format!(
+                config_error(format!(
                     "DRBD detects a failed link only after {loss:?}: too late for a lease of {:?}; lower ping-int or \
                      ping-timeout, use a lease of more than {:?}, or let the owner stop when etcd is unreachable",
                     self.lease,
@@ -88,8 +114,9 @@ impl Config {
 
 /// DRBD's state of the resource on this node.
 ///
-/// It must have been read after the last call of [`Agent::handle_response`]: rule 4 depends on
-/// that.
+/// The state must have been read after the last call of [`Agent::handle_response`]. An older state
+/// could show a peer as UpToDate that has since missed writes, and rule 4 would record that peer as
+/// current.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Drbd {
     /// This node is Primary.
@@ -118,9 +145,9 @@ pub struct Ticket(pub(crate) u64);
 /// [`Agent::poll`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// Nothing. The reason says what prevents an action, if anything does.
+    /// There is nothing to do. The reason says what prevents an action, if anything does.
     Wait(Option<Refused>),
-    /// Send this to the engine and pass the answer to [`Agent::handle_response`]. Meanwhile
+    /// Send the request to the engine and pass the answer to [`Agent::handle_response`]. Meanwhile
     /// continue to call [`Agent::poll`].
     Ask(Ticket, Request),
     /// Become Primary, without force: DRBD asks its handler about nodes that are not connected. Do
@@ -135,12 +162,13 @@ pub enum Action {
     LetGo(Refused),
 }
 
+/// A request to the engine whose response the agent is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(test, derive(Hash))]
-pub(crate) struct Asked {
+pub(crate) struct PendingRequest {
     pub(crate) ticket: Ticket,
     pub(crate) request: Request,
-    pub(crate) sent: Duration,
+    pub(crate) sent_at: Duration,
 }
 
 /// The state machine of one resource on one node.
@@ -154,58 +182,69 @@ pub(crate) struct Asked {
 #[derive(Clone, Debug)]
 #[cfg_attr(test, derive(Hash))]
 pub struct Agent {
+    /// The node on which this agent runs.
     pub(crate) me: Node,
-    pub(crate) setup: Arc<Config>,
-    pub(crate) tickets: u64,
-    pub(crate) asked: Option<Asked>,
-    pub(crate) seen: Option<VersionedRecord>,
+    pub(crate) config: Arc<Config>,
+    pub(crate) tickets_issued: u64,
+    pub(crate) pending_request: Option<PendingRequest>,
+    /// The record as last read or written. `None` makes the next poll read it again.
+    pub(crate) last_record: Option<VersionedRecord>,
     /// The engine had no record when it was last read.
-    absent: bool,
+    record_absent: bool,
+    /// The owner's lease, while this process believes that it holds the lease.
     pub(crate) lease: Option<Lease>,
     /// When the last renewal was sent that the engine has confirmed.
-    pub(crate) confirmed: Duration,
-    /// The same for events that count as a renewal.
-    pub(crate) heard: Duration,
-    /// When the record was last read.
-    pub(crate) read: Duration,
-    /// The revision in which the owner's lease was found to have ended, and when.
-    pub(crate) vacant_in: Option<Revision>,
-    pub(crate) vacant: Duration,
-    /// No other node can have renewed after this time: a node that takes over waits from here on.
-    pub(crate) alone_since: Duration,
-    /// No other node can have counted a connection to this one as a renewal after this time.
-    pub(crate) apart_since: Duration,
-    /// See [`Agent::report_silence`].
-    pub(crate) silence: Option<Silence>,
-    /// See [`Agent::set_leaves_network`].
+    pub(crate) confirmed_renewal_at: Duration,
+    /// The latest time that counts as a renewal without a response to this process: a connection to
+    /// every possible successor (rule 5), or the renewal that an earlier process has stored.
+    pub(crate) implied_renewal_at: Duration,
+    /// When the engine last returned the record, from a read or a swap.
+    pub(crate) record_read_at: Duration,
+    /// The record's revision at which the owner's lease was found to have ended.
+    pub(crate) vacant_revision: Option<Revision>,
+    /// When `vacant_revision` last changed. A standby's grace period starts at this time.
+    pub(crate) vacant_since: Duration,
+    /// No other node can have renewed its lease after this time, so a new owner counts its wait for
+    /// the former owner from here.
+    pub(crate) takeover_wait_from: Duration,
+    /// No peer can have counted a connection to this node as a renewal (rule 5) after this time.
+    pub(crate) last_peer_contact_at: Duration,
+    /// The peer's last renewal and its client lease, from [`Agent::report_silence`].
+    pub(crate) peer_silence: Option<Silence>,
+    /// The caller takes the service off the network when its client lease ends, so this node need
+    /// not step down. See [`Agent::set_leaves_network`].
     leaves_network: bool,
-    /// See [`Agent::set_outdated`].
-    pub(crate) outdated: Nodes,
-    /// The number of lost connections so far, and whether another node was Primary at the last
-    /// call.
-    pub(crate) losses: u64,
-    pub(crate) saw_primary: bool,
+    /// Disconnected peers that DRBD has marked as Outdated, from [`Agent::set_outdated`].
+    pub(crate) outdated_peers: Nodes,
+    /// [`Drbd::losses`] at the last poll. A different value means that a connection was lost since.
+    pub(crate) losses_at_last_poll: u64,
+    /// Whether a peer was Primary at the last poll. It starts as `true`, because a new process
+    /// cannot know what was connected before.
+    pub(crate) saw_primary_peer: bool,
     /// The other nodes that may be current, including the effects of older requests that may still
     /// arrive.
-    pub(crate) rivals: Nodes,
-    /// Nodes that were proved to be off after the record was read in this revision.
-    pub(crate) off: Nodes,
-    pub(crate) off_in: Revision,
-    /// The current nodes, if that was the last change by this process and no request was sent
-    /// since.
-    pub(crate) settled: Option<Nodes>,
-    /// The target of a switchover.
-    to: Option<Node>,
-    /// A response has arrived that was not acted on yet. That comes before the next periodic
-    /// request, which would otherwise always be due when responses are slow.
-    pub(crate) answered: bool,
-    pub(crate) answered_at: Duration,
-    /// See [`Agent::aligned`].
-    aligned: bool,
-    /// The end of [`Agent::confirm_first`].
-    confirm_by: Duration,
+    pub(crate) possibly_current_peers: Nodes,
+    /// Nodes whose fencing was confirmed after the record was read at `fenced_revision`.
+    pub(crate) fenced_nodes: Nodes,
+    /// The only revision of the record for which `fenced_nodes` is valid.
+    pub(crate) fenced_revision: Revision,
+    /// The current nodes that this process has just written with [`Request::MarkOutdated`]. Any
+    /// further request clears the value. [`Action::Serve`] and [`Action::ResumeIo`] each consume
+    /// it.
+    pub(crate) just_recorded_current: Option<Nodes>,
+    /// The node to which a requested switchover moves the service.
+    switchover_target: Option<Node>,
+    /// A response has arrived that no poll has acted on yet. Acting on it comes before the next
+    /// periodic request, which would otherwise always be due when responses are slow.
+    pub(crate) has_unused_response: bool,
+    pub(crate) last_response_at: Duration,
+    /// Periodic requests fall on multiples of their interval. See [`Agent::aligned`].
+    aligns_requests: bool,
+    /// Until this time, [`Agent::confirm_first`] lets a Primary with an expired lease wait for the
+    /// engine.
+    confirm_deadline: Duration,
     /// Whether the last poll acted although a renewal was due.
-    pub(crate) postponed: bool,
+    pub(crate) renewal_postponed: bool,
 }
 
 impl Agent {
@@ -219,53 +258,53 @@ impl Agent {
     pub fn new(me: Node, setup: Arc<Config>, renewed: Duration) -> Self {
         Agent {
             me,
-            rivals: setup.nodes.without(me),
-            setup,
-            tickets: 0,
-            asked: None,
-            seen: None,
-            absent: false,
+            possibly_current_peers: setup.nodes.without(me),
+            config: setup,
+            tickets_issued: 0,
+            pending_request: None,
+            last_record: None,
+            record_absent: false,
             lease: None,
-            confirmed: Duration::ZERO,
-            heard: renewed,
-            read: Duration::ZERO,
-            vacant_in: None,
-            vacant: Duration::ZERO,
-            alone_since: Duration::ZERO,
-            apart_since: Duration::ZERO,
-            silence: None,
+            confirmed_renewal_at: Duration::ZERO,
+            implied_renewal_at: renewed,
+            record_read_at: Duration::ZERO,
+            vacant_revision: None,
+            vacant_since: Duration::ZERO,
+            takeover_wait_from: Duration::ZERO,
+            last_peer_contact_at: Duration::ZERO,
+            peer_silence: None,
             leaves_network: false,
-            outdated: Nodes::NONE,
-            losses: 0,
-            saw_primary: true,
-            off: Nodes::NONE,
-            off_in: Revision::NONE,
-            settled: None,
-            to: None,
-            answered: false,
-            answered_at: Duration::ZERO,
-            aligned: false,
-            confirm_by: Duration::ZERO,
-            postponed: false,
+            outdated_peers: Nodes::NONE,
+            losses_at_last_poll: 0,
+            saw_primary_peer: true,
+            fenced_nodes: Nodes::NONE,
+            fenced_revision: Revision::NONE,
+            just_recorded_current: None,
+            switchover_target: None,
+            has_unused_response: false,
+            last_response_at: Duration::ZERO,
+            aligns_requests: false,
+            confirm_deadline: Duration::ZERO,
+            renewal_postponed: false,
         }
     }
 
     /// When the last confirmed renewal was sent. The next process needs this value.
     #[must_use]
     pub fn renewed(&self) -> Duration {
-        self.confirmed.max(self.heard)
+        self.confirmed_renewal_at.max(self.implied_renewal_at)
     }
 
-    /// Until when this node may answer clients: the watchdog must fire then.
+    /// The time until which this node may answer clients. The watchdog must fire at that time.
     #[must_use]
     pub fn until(&self) -> Duration {
-        self.renewed() + self.setup.lease.saturating_sub(self.setup.margin)
+        self.renewed() + self.config.lease.saturating_sub(self.config.margin)
     }
 
     /// Changes [`Config::notices_loss`], because DRBD's ping times have changed.
     pub fn set_notices_loss(&mut self, within: Option<Duration>) {
-        if self.setup.notices_loss != within {
-            Arc::make_mut(&mut self.setup).notices_loss = within;
+        if self.config.notices_loss != within {
+            Arc::make_mut(&mut self.config).notices_loss = within;
         }
     }
 
@@ -274,26 +313,26 @@ impl Agent {
     ///
     /// It has no effect with more than two nodes, where a third one could resync them.
     pub fn set_outdated(&mut self, nodes: Nodes) {
-        self.outdated = if self.is_pair() { nodes } else { Nodes::NONE };
+        self.outdated_peers = if self.is_pair() { nodes } else { Nodes::NONE };
     }
 
     /// The record as this node knows it.
     #[must_use]
     pub fn seen(&self) -> Option<&VersionedRecord> {
-        self.seen.as_ref()
+        self.last_record.as_ref()
     }
 
     /// Requests a switchover to `to`. [`Agent::poll`] then stops the service and hands over, or
     /// says why not.
     #[doc(alias = "switchover")]
     pub fn hand_over(&mut self, to: Node) {
-        self.to = Some(to);
+        self.switchover_target = Some(to);
     }
 
     /// Aborts a switchover, because the service cannot be stopped. A change of owner that was
     /// already sent to the engine still takes effect.
     pub fn stay(&mut self) {
-        self.to = None;
+        self.switchover_target = None;
     }
 
     /// Reports that fencing of `node` was confirmed, after the record had been read in `revision`. The node's own
@@ -303,30 +342,35 @@ impl Agent {
     /// See also [`Agent::handled`].
     #[doc(alias = "fenced")]
     pub fn proved_off(&mut self, node: Node, revision: Revision) {
-        if self.seen.is_some_and(|seen| seen.revision == revision) {
-            if self.off_in != revision {
-                self.off = Nodes::NONE;
+        if self
+            .last_record
+            .is_some_and(|seen| seen.revision == revision)
+        {
+            if self.fenced_revision != revision {
+                self.fenced_nodes = Nodes::NONE;
             }
-            self.off_in = revision;
-            self.off = self.off.with(node);
+            self.fenced_revision = revision;
+            self.fenced_nodes = self.fenced_nodes.with(node);
         }
     }
 
     /// Reports what the [`Helper`](crate::Helper) on this node has asked the engine, and the
     /// answer.
     ///
-    /// If that has changed the record, no other node has done so in between, and fencing evidence
-    /// stays valid. Without this call the peer is fenced a second time after the promotion.
+    /// If the helper has changed the record, no other node has done so in between, and fencing
+    /// evidence stays valid. Without this call the peer is fenced a second time after the
+    /// promotion.
     pub fn handled(&mut self, request: &Request, answer: Answer) {
         if let (Request::MarkOutdated(swap), Answer::Seen(Some(seen))) = (request, answer) {
-            self.keep_proofs(swap, seen.revision);
+            self.carry_fencing_evidence_over(swap, seen.revision);
         }
     }
 
-    /// This node has made `swap`, which has led to `revision`.
-    fn keep_proofs(&mut self, swap: &Swap, revision: Revision) {
-        if self.off_in == swap.expect {
-            self.off_in = revision;
+    /// Keeps the fencing evidence valid at `revision`, which this node's own `swap` has produced.
+    /// The swap's comparison proves that no other node changed the record in between.
+    fn carry_fencing_evidence_over(&mut self, swap: &Swap, revision: Revision) {
+        if self.fenced_revision == swap.expect {
+            self.fenced_revision = revision;
         }
     }
 
@@ -337,7 +381,7 @@ impl Agent {
     /// [`until`](Self::until), so it never makes a node miss that deadline.
     pub fn confirm_first(&mut self, now: Duration) {
         if now >= self.until() {
-            self.confirm_by = now + 2 * self.setup.patience;
+            self.confirm_deadline = now + 2 * self.config.patience;
         }
     }
 
@@ -345,21 +389,21 @@ impl Agent {
     /// [`until`](Self::until) is in the past, and must not be given to a watchdog.
     #[must_use]
     pub fn is_confirming(&self, now: Duration) -> bool {
-        now < self.confirm_by && now >= self.until()
+        now < self.confirm_deadline && now >= self.until()
     }
 
     /// Decides what to do at `now`.
     pub fn poll(&mut self, now: Duration, drbd: &Drbd) -> Action {
-        self.notice(now, drbd);
+        self.track_connections(now, drbd);
         let seen = match self.record_to_act_on(now, drbd.primary, !drbd.clean.is_empty()) {
             Ok(seen) => seen,
             Err(action) => return action,
         };
-        let answered = std::mem::take(&mut self.answered);
+        let has_unused_response = std::mem::take(&mut self.has_unused_response);
         let next = if seen.record.owner == self.me {
-            self.own(now, drbd, &seen, answered)
+            self.poll_as_owner(now, drbd, &seen, has_unused_response)
         } else {
-            self.stand_by(now, drbd, &seen, answered)
+            self.poll_as_standby(now, drbd, &seen, has_unused_response)
         };
         next.unwrap_or_else(|why| Action::Wait(Some(why)))
     }
@@ -372,184 +416,212 @@ impl Agent {
             Ok(seen) => seen,
             Err(action) => return action,
         };
-        let renewal = self.due(self.confirmed, self.setup.renew);
-        // A reading may be about to arrive, and a request would discard the last response.
-        let may_wait = self.answered && (!primary || self.has_time_for_a_step(now));
-        if may_wait && now < self.answered_at + self.setup.renew / 2 {
+        let renewal_due_at = self.next_due(self.confirmed_renewal_at, self.config.renew);
+        // DRBD's state may be readable again in a moment. A new request would discard the last
+        // response before `poll` could act on it.
+        let may_wait =
+            self.has_unused_response && (!primary || self.lease_outlasts_extra_request(now));
+        if may_wait && now < self.last_response_at + self.config.renew / 2 {
             return Action::Wait(None);
         }
         match self.lease {
-            None if primary => self.ask(now, Request::Acquire(seen.again(self.setup.lease))),
-            Some(lease) if primary && now >= renewal => self.ask(now, Request::Renew(lease)),
-            _ if now >= self.due(self.read, self.setup.renew) => self.ask(now, Request::Observe),
+            None if primary => self.start_request(
+                now,
+                Request::Acquire(seen.swap_to_reacquire(self.config.lease)),
+            ),
+            Some(lease) if primary && now >= renewal_due_at => {
+                self.start_request(now, Request::Renew(lease))
+            }
+            _ if now >= self.next_due(self.record_read_at, self.config.renew) => {
+                self.start_request(now, Request::Observe)
+            }
             _ => Action::Wait(None),
         }
     }
 
-    /// The record, or the action that comes first: stepping down, or waiting for the engine.
+    /// Returns the record, or as the error an action that takes priority: stepping down, reading
+    /// the record, or waiting for the engine.
     fn record_to_act_on(
         &mut self,
         now: Duration,
         primary: bool,
         has_data: bool,
     ) -> Result<VersionedRecord, Action> {
-        self.postponed = false;
+        self.renewal_postponed = false;
         if primary {
-            self.may_go_on(now, has_data).map_err(Action::LetGo)?;
+            self.may_stay_primary(now, has_data)
+                .map_err(Action::LetGo)?;
         }
-        if let Some(asked) = self.asked {
-            if now < asked.sent + self.setup.patience {
+        if let Some(pending_request) = self.pending_request {
+            if now < pending_request.sent_at + self.config.patience {
                 return Err(Action::Wait(Some(Refused::NoAnswer)));
             }
-            self.asked = None;
-            self.forget(&asked.request);
+            self.pending_request = None;
+            self.abandon_request(&pending_request.request);
         }
-        match self.seen {
+        match self.last_record {
             Some(seen) => Ok(seen),
-            None if self.absent && now < self.due(self.read, self.setup.renew) => {
+            None if self.record_absent
+                && now < self.next_due(self.record_read_at, self.config.renew) =>
+            {
                 Err(Action::Wait(Some(Refused::NoRecord)))
             }
-            None => Err(self.ask(now, Request::Observe)),
+            None => Err(self.start_request(now, Request::Observe)),
         }
     }
 
     /// Processes the engine's response to the request of `ticket`. Late responses are ignored.
     pub fn handle_response(&mut self, now: Duration, ticket: Ticket, answer: Answer) {
-        // Without an answer the next question waits, so that an unreachable engine is not asked
-        // without a pause.
-        let Some(asked) = self
-            .asked
-            .filter(|asked| asked.ticket == ticket && answer != Answer::Silent)
+        // A request that failed without an answer stays pending until its timeout, so that the
+        // agent does not retry an unreachable engine in a tight loop.
+        let Some(pending_request) = self
+            .pending_request
+            .filter(|pending_request| pending_request.ticket == ticket && answer != Answer::Silent)
         else {
             return;
         };
-        self.asked = None;
-        self.answered_at = now;
-        self.answered = match (asked.request, answer) {
+        self.pending_request = None;
+        self.last_response_at = now;
+        self.has_unused_response = match (pending_request.request, answer) {
             (Request::Observe, Answer::Seen(Some(seen))) => seen.record.owner != self.me,
             (Request::MarkOutdated(_), Answer::Seen(_)) => true,
             (_, answer) => matches!(answer, Answer::Renewed | Answer::Acquired(..)),
         };
-        match (asked.request, answer) {
-            (Request::Observe, Answer::Seen(seen)) => self.observed(now, seen),
+        match (pending_request.request, answer) {
+            (Request::Observe, Answer::Seen(seen)) => self.handle_record_read(now, seen),
             (Request::Acquire(swap), Answer::Acquired(seen, lease)) => {
-                self.changed(now, &swap, seen);
+                self.handle_own_swap(now, &swap, seen);
                 self.lease = Some(lease);
-                self.confirmed = asked.sent;
-                self.alone_since = now;
+                self.confirmed_renewal_at = pending_request.sent_at;
+                self.takeover_wait_from = now;
                 // The former owner may have renewed between the last read and this change.
-                self.silence = None;
+                self.peer_silence = None;
             }
-            (Request::Renew(_), Answer::Renewed) => self.confirmed = asked.sent,
+            (Request::Renew(_), Answer::Renewed) => {
+                self.confirmed_renewal_at = pending_request.sent_at
+            }
             (Request::Release(swap), Answer::Seen(Some(seen))) => {
-                self.changed(now, &swap, seen);
-                (self.lease, self.to, self.off) = (None, None, Nodes::NONE);
+                self.handle_own_swap(now, &swap, seen);
+                (self.lease, self.switchover_target, self.fenced_nodes) = (None, None, Nodes::NONE);
             }
             (Request::MarkOutdated(swap), Answer::Seen(Some(seen))) => {
-                self.changed(now, &swap, seen);
-                self.settled = Some(swap.record.current);
+                self.handle_own_swap(now, &swap, seen);
+                self.just_recorded_current = Some(swap.record.current);
             }
             (Request::MarkCurrent(swap), Answer::Seen(Some(seen))) => {
-                self.changed(now, &swap, seen);
-                // Who is current again has come back.
-                self.off = self.off.but(swap.record.current);
+                self.handle_own_swap(now, &swap, seen);
+                // A node that is current again has restarted, so its fencing evidence is void.
+                self.fenced_nodes = self.fenced_nodes.but(swap.record.current);
             }
             (request, Answer::Lost) => {
-                self.seen = None;
+                self.last_record = None;
                 if let Request::Renew(_) = request {
                     self.lease = None;
                 }
             }
-            _ => self.forget(&asked.request),
+            _ => self.abandon_request(&pending_request.request),
         }
     }
 
-    /// `request` was not answered: it may have happened, or may still happen.
-    pub(crate) fn forget(&mut self, request: &Request) {
+    /// Discards what an unanswered `request` makes uncertain: the engine may have executed the
+    /// request, or may still execute it.
+    pub(crate) fn abandon_request(&mut self, request: &Request) {
         match request {
             Request::Observe | Request::Renew(_) => {}
-            Request::MarkOutdated(_) | Request::MarkCurrent(_) => self.seen = None,
+            Request::MarkOutdated(_) | Request::MarkCurrent(_) => self.last_record = None,
             Request::Acquire(_) | Request::Release(_) => {
-                // Taking the lease again invalidates all requests that are still on their way.
-                self.seen = None;
+                // Without a lease, an owner must acquire again. That swap changes the revision, so
+                // every request that is still in flight fails its comparison.
+                self.last_record = None;
                 self.lease = None;
-                self.to = None;
+                self.switchover_target = None;
             }
         }
     }
 
-    fn ask(&mut self, now: Duration, request: Request) -> Action {
-        self.tickets += 1;
-        let ticket = Ticket(self.tickets);
+    /// Makes `request` the pending request under a new ticket, and returns the action that sends
+    /// it.
+    fn start_request(&mut self, now: Duration, request: Request) -> Action {
+        self.tickets_issued += 1;
+        let ticket = Ticket(self.tickets_issued);
         if let Request::Acquire(swap) | Request::MarkCurrent(swap) = request {
-            self.may_take_over(swap.record.current);
+            self.add_possibly_current(swap.record.current);
         }
-        self.settled = None;
-        self.answered = false;
-        self.asked = Some(Asked {
+        self.just_recorded_current = None;
+        self.has_unused_response = false;
+        self.pending_request = Some(PendingRequest {
             ticket,
             request,
-            sent: now,
+            sent_at: now,
         });
         Action::Ask(ticket, request)
     }
 
-    fn observed(&mut self, now: Duration, seen: Option<VersionedRecord>) {
-        self.know(now, seen);
-        if seen.is_none_or(|seen| seen.revision != self.off_in) {
-            self.off = Nodes::NONE;
+    fn handle_record_read(&mut self, now: Duration, seen: Option<VersionedRecord>) {
+        self.remember_record(now, seen);
+        if seen.is_none_or(|seen| seen.revision != self.fenced_revision) {
+            self.fenced_nodes = Nodes::NONE;
         }
-        // An older request that adds nodes may still arrive.
+        // A read never shrinks the set of possible successors, because an older request that makes
+        // nodes current may still reach the engine.
         if let Some(seen) = seen {
-            self.may_take_over(seen.record.current);
+            self.add_possibly_current(seen.record.current);
         }
     }
 
-    /// A request of this process has changed the revision: no older one can change anything now.
-    fn changed(&mut self, now: Duration, swap: &Swap, seen: VersionedRecord) {
-        self.know(now, Some(seen));
-        self.keep_proofs(swap, seen.revision);
-        self.rivals = swap.record.current.without(self.me);
+    /// Processes a successful swap of this process. The revision has changed, so no older request
+    /// can succeed any more, and only the peers that `swap` names are current.
+    fn handle_own_swap(&mut self, now: Duration, swap: &Swap, seen: VersionedRecord) {
+        self.remember_record(now, Some(seen));
+        self.carry_fencing_evidence_over(swap, seen.revision);
+        self.possibly_current_peers = swap.record.current.without(self.me);
     }
 
-    fn know(&mut self, now: Duration, seen: Option<VersionedRecord>) {
-        let vacant_in = seen.filter(|seen| !seen.held).map(|seen| seen.revision);
-        if self.vacant_in != vacant_in {
-            self.vacant_in = vacant_in;
-            self.vacant = now;
+    /// Stores the record that the engine has returned, and drops the state that it contradicts.
+    fn remember_record(&mut self, now: Duration, seen: Option<VersionedRecord>) {
+        let vacant_revision = seen.filter(|seen| !seen.held).map(|seen| seen.revision);
+        if self.vacant_revision != vacant_revision {
+            self.vacant_revision = vacant_revision;
+            self.vacant_since = now;
         }
         if seen.is_none_or(|seen| seen.record.owner != self.me) {
             self.lease = None;
         }
-        // A move whose answer was lost has ended. It must not begin again when this node becomes
-        // owner later.
+        // Another owner means that a switchover has ended, even if its response was lost. The
+        // switchover must not start again when this node becomes the owner later.
         if seen.is_some_and(|seen| seen.record.owner != self.me) {
-            self.to = None;
+            self.switchover_target = None;
         }
-        self.read = now;
-        self.absent = seen.is_none();
-        self.seen = seen;
+        self.record_read_at = now;
+        self.record_absent = seen.is_none();
+        self.last_record = seen;
     }
 
-    fn may_take_over(&mut self, nodes: Nodes) {
-        self.rivals = self.rivals.and(nodes).without(self.me);
+    /// Counts `nodes` among the peers that could take over, to which rule 5 requires a connection.
+    fn add_possibly_current(&mut self, nodes: Nodes) {
+        self.possibly_current_peers = self.possibly_current_peers.and(nodes).without(self.me);
     }
 
-    /// Processes events of DRBD that affect the times.
-    fn notice(&mut self, now: Duration, drbd: &Drbd) {
+    /// Updates the times that depend on DRBD's connections: the start of the wait for a former
+    /// owner, and the renewal that rule 5 implies.
+    fn track_connections(&mut self, now: Duration, drbd: &Drbd) {
         // If another Primary was connected until now, it may have served until now.
-        if self.saw_primary || self.losses != drbd.losses {
-            (self.alone_since, self.apart_since) = (now, now);
+        if self.saw_primary_peer || self.losses_at_last_poll != drbd.losses {
+            (self.takeover_wait_from, self.last_peer_contact_at) = (now, now);
         }
-        self.saw_primary = !drbd.primaries.is_empty();
-        self.losses = drbd.losses;
-        // Rule 5: DRBD refuses a second Primary among connected nodes, so this counts as a renewal.
-        // It was true at least until DRBD would have noticed a loss.
-        if let Some(loss) = self.setup.notices_loss
+        self.saw_primary_peer = !drbd.primaries.is_empty();
+        self.losses_at_last_poll = drbd.losses;
+        // Rule 5: DRBD refuses a second Primary among connected nodes, so a connection to every
+        // possible successor counts as a renewal. DRBD notices a failed link up to `loss` late, so
+        // the renewal is dated back by that time.
+        if let Some(loss) = self.config.notices_loss
             && drbd.primary
-            && self.rivals.but(self.outdated).is_within(drbd.connected)
+            && self
+                .possibly_current_peers
+                .but(self.outdated_peers)
+                .is_within(drbd.connected)
         {
-            self.heard = self.heard.max(now.saturating_sub(loss));
+            self.implied_renewal_at = self.implied_renewal_at.max(now.saturating_sub(loss));
         }
     }
 }
@@ -560,7 +632,7 @@ mod tests {
     use super::*;
     use crate::{ErrorKind, Memory};
 
-    pub(super) fn setup() -> Config {
+    pub(super) fn test_config() -> Config {
         let seconds = Duration::from_secs;
         Config {
             nodes: [0, 1]
@@ -580,15 +652,15 @@ mod tests {
     #[test]
     fn times_that_do_not_fit_are_refused() {
         let seconds = Duration::from_secs;
-        setup().check().unwrap();
+        test_config().check().unwrap();
         let short = Config {
             lease: seconds(13),
-            ..setup()
+            ..test_config()
         };
         assert_eq!(short.check().unwrap_err().kind(), ErrorKind::Config);
         let noticed = |loss| Config {
             notices_loss: Some(seconds(loss)),
-            ..setup()
+            ..test_config()
         };
         noticed(7).check().unwrap();
         assert!(
@@ -600,96 +672,96 @@ mod tests {
         );
     }
 
-    /// From a record to a service, with the pauses in between.
+    /// Follows a standby through each step and wait, from a missing record to a running service.
     #[test]
     fn a_node_takes_over() {
         let [node1, node2] = [0, 1].map(|place| Node::new(place).unwrap());
         let mut engine = Memory::new();
-        let mut agent = Agent::new(node2, Arc::new(setup()), Duration::ZERO);
-        let mut here = Drbd {
+        let mut agent = Agent::new(node2, Arc::new(test_config()), Duration::ZERO);
+        let mut drbd = Drbd {
             clean: Nodes::only(node2),
             ..Drbd::default()
         };
         let mut now = Duration::from_secs(100);
-        let mut step = |engine: &mut Memory, here: &Drbd, seconds| {
+        let mut step = |engine: &mut Memory, drbd: &Drbd, seconds| {
             now += Duration::from_secs(seconds);
-            let action = agent.poll(now, here);
+            let action = agent.poll(now, drbd);
             if let Action::Ask(ticket, request) = action {
                 agent.handle_response(now, ticket, request.put_to(engine).0);
             }
             action
         };
         assert!(matches!(
-            step(&mut engine, &here, 0),
+            step(&mut engine, &drbd, 0),
             Action::Ask(_, Request::Observe)
         ));
         assert_eq!(
-            step(&mut engine, &here, 1),
+            step(&mut engine, &drbd, 1),
             Action::Wait(Some(Refused::NoRecord))
         );
 
-        let both = setup().nodes;
-        let swap = Swap::first(node1, both, setup().lease);
-        request(&mut engine, Request::Acquire(swap));
+        let both = test_config().nodes;
+        let swap = Swap::first(node1, both, test_config().lease);
+        send_to_engine(&mut engine, Request::Acquire(swap));
         assert!(matches!(
-            step(&mut engine, &here, 1),
+            step(&mut engine, &drbd, 1),
             Action::Ask(_, Request::Observe)
         ));
         assert_eq!(
-            step(&mut engine, &here, 0),
+            step(&mut engine, &drbd, 0),
             Action::Wait(Some(Refused::LeaseHeld))
         );
         engine.expire();
         assert!(matches!(
-            step(&mut engine, &here, 1),
+            step(&mut engine, &drbd, 1),
             Action::Ask(_, Request::Observe)
         ));
         assert_eq!(
-            step(&mut engine, &here, 0),
+            step(&mut engine, &drbd, 0),
             Action::Wait(Some(Refused::Grace))
         );
         assert!(matches!(
-            step(&mut engine, &here, 1),
+            step(&mut engine, &drbd, 1),
             Action::Ask(_, Request::Observe)
         ));
         assert!(matches!(
-            step(&mut engine, &here, 0),
+            step(&mut engine, &drbd, 0),
             Action::Ask(_, Request::Acquire(_))
         ));
         assert_eq!(engine.record.unwrap().current, both);
         assert_eq!(
-            step(&mut engine, &here, 1),
+            step(&mut engine, &drbd, 1),
             Action::Wait(Some(Refused::MaySpeak))
         );
         for _ in 0..6 {
             assert!(matches!(
-                step(&mut engine, &here, 2),
+                step(&mut engine, &drbd, 2),
                 Action::Ask(_, Request::Renew(_))
             ));
         }
-        assert_eq!(step(&mut engine, &here, 2), Action::Promote);
+        assert_eq!(step(&mut engine, &drbd, 2), Action::Promote);
         assert!(matches!(
-            step(&mut engine, &here, 0),
+            step(&mut engine, &drbd, 0),
             Action::Ask(_, Request::Renew(_))
         ));
-        here.primary = true;
+        drbd.primary = true;
         assert!(matches!(
-            step(&mut engine, &here, 0),
+            step(&mut engine, &drbd, 0),
             Action::Ask(_, Request::MarkOutdated(_))
         ));
-        assert_eq!(step(&mut engine, &here, 0), Action::Serve);
-        here.serving = true;
-        assert_eq!(step(&mut engine, &here, 0), Action::Wait(None));
+        assert_eq!(step(&mut engine, &drbd, 0), Action::Serve);
+        drbd.serving = true;
+        assert_eq!(step(&mut engine, &drbd, 0), Action::Wait(None));
         // Renewals are no longer confirmed.
         assert_eq!(
-            step(&mut engine, &here, 10),
+            step(&mut engine, &drbd, 10),
             Action::LetGo(Refused::EvidenceOver)
         );
     }
 
     #[test]
     fn a_proof_outlasts_only_changes_by_this_node() {
-        let setup = Arc::new(setup());
+        let setup = Arc::new(test_config());
         let [me, lost] = [0, 1].map(|n| setup.nodes.iter().nth(n).unwrap());
         let seen = |revision| VersionedRecord {
             record: Swap::first(me, Nodes::NONE, setup.lease).record,
@@ -698,13 +770,17 @@ mod tests {
         };
         for (before, after, read, holds) in [(5, 6, 6, true), (6, 7, 7, false), (5, 6, 7, false)] {
             let mut agent = Agent::new(me, Arc::clone(&setup), Duration::ZERO);
-            agent.observed(Duration::ZERO, Some(seen(5)));
+            agent.handle_record_read(Duration::ZERO, Some(seen(5)));
             agent.proved_off(lost, Revision(5));
-            let swap = seen(before).outdate(me, Nodes::only(lost)).unwrap();
+            let swap = seen(before).swap_to_outdate(me, Nodes::only(lost)).unwrap();
             let answer = Answer::Seen(Some(seen(after)));
             agent.handled(&Request::MarkOutdated(swap), answer);
-            agent.observed(Duration::ZERO, Some(seen(read)));
-            assert_eq!(agent.off.contains(lost), holds, "{before} {after} {read}");
+            agent.handle_record_read(Duration::ZERO, Some(seen(read)));
+            assert_eq!(
+                agent.fenced_nodes.contains(lost),
+                holds,
+                "{before} {after} {read}"
+            );
         }
     }
 
@@ -714,40 +790,41 @@ mod tests {
         let [node1, node2] = [0, 1].map(|place| Node::new(place).unwrap());
         let takes_after = |current| {
             let mut engine = Memory::new();
-            let mut swap = Swap::first(node1, current, setup().lease);
+            let mut swap = Swap::first(node1, current, test_config().lease);
             swap.record.current = current;
-            request(&mut engine, Request::Acquire(swap));
+            send_to_engine(&mut engine, Request::Acquire(swap));
             engine.expire();
-            let mut agent = Agent::new(node2, Arc::new(setup()), Duration::ZERO);
-            let here = Drbd {
+            let mut agent = Agent::new(node2, Arc::new(test_config()), Duration::ZERO);
+            let drbd = Drbd {
                 connected: Nodes::only(node1),
                 clean: Nodes::only(node2),
                 ..Drbd::default()
             };
             let mut times = (0..300).map(|tenths| Duration::from_millis(100 * tenths));
-            let takes = times.find(|now| match agent.poll(*now, &here) {
-                Action::Ask(ticket, question) => {
-                    agent.handle_response(*now, ticket, question.put_to(&mut engine).0);
-                    matches!(question, Request::Acquire(_))
+            let takeover_at = times.find(|now| match agent.poll(*now, &drbd) {
+                Action::Ask(ticket, request) => {
+                    agent.handle_response(*now, ticket, request.put_to(&mut engine).0);
+                    matches!(request, Request::Acquire(_))
                 }
                 _ => false,
             });
-            takes.unwrap().as_secs()
+            takeover_at.unwrap().as_secs()
         };
-        assert_eq!(takes_after(setup().nodes), 16);
+        assert_eq!(takes_after(test_config().nodes), 16);
         assert_eq!(takes_after(Nodes::only(node2)), 1);
     }
 
-    /// The engine has carried out a move, and the answer is that of a second attempt.
+    /// The engine has executed a switchover, but the agent only gets the conflict of a repeated
+    /// request.
     #[test]
     fn a_move_whose_answer_was_lost_does_not_begin_again() {
         let [node1, node2] = [0, 1].map(|place| Node::new(place).unwrap());
-        let both = setup().nodes;
+        let both = test_config().nodes;
         let mut engine = Memory::new();
-        let swap = Swap::first(node1, both, setup().lease);
-        request(&mut engine, Request::Acquire(swap));
-        let mut agent = Agent::new(node1, Arc::new(setup()), Duration::ZERO);
-        let here = Drbd {
+        let swap = Swap::first(node1, both, test_config().lease);
+        send_to_engine(&mut engine, Request::Acquire(swap));
+        let mut agent = Agent::new(node1, Arc::new(test_config()), Duration::ZERO);
+        let drbd = Drbd {
             connected: Nodes::only(node2),
             clean: both,
             ..Drbd::default()
@@ -756,26 +833,26 @@ mod tests {
         let mut released = 0;
         for second in 100..140 {
             let now = Duration::from_secs(second);
-            let Action::Ask(ticket, question) = agent.poll(now, &here) else {
+            let Action::Ask(ticket, request) = agent.poll(now, &drbd) else {
                 continue;
             };
-            let (mut answer, _) = question.put_to(&mut engine);
-            if let Request::Release(_) = question {
+            let (mut answer, _) = request.put_to(&mut engine);
+            if let Request::Release(_) = request {
                 released += 1;
                 answer = Answer::Lost;
             }
             agent.handle_response(now, ticket, answer);
             // The other node has seen that it owns the resource, and moves it back.
             if let Some(seen) = agent.seen().filter(|seen| seen.record.owner == node2) {
-                let back = seen.give(node1).unwrap();
-                request(&mut engine, Request::Release(back));
+                let back = seen.swap_to_hand_over(node1).unwrap();
+                send_to_engine(&mut engine, Request::Release(back));
             }
         }
         assert_eq!(released, 1);
         assert_eq!(agent.seen().unwrap().record.owner, node1);
     }
 
-    fn request(engine: &mut Memory, request: Request) {
+    fn send_to_engine(engine: &mut Memory, request: Request) {
         assert!(request.put_to(engine).1.is_none());
     }
 }

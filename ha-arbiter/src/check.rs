@@ -13,34 +13,36 @@ use std::cell::Cell;
 
 use crate::refused::Refused;
 
-/// Rules that are broken on purpose. The check must detect each of them.
+/// Rules that are broken on purpose. The model check must detect each of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Broken {
-    /// A comparison of the state machines is skipped.
+    /// The state machines skip the check that would raise this refusal.
     Comparison(Refused),
-    /// The handler does not ask who owns the resource, and who is current.
+    /// The fence-peer handler does not check that its node is the owner and is current.
     AnyoneOutdates,
     /// DRBD does not suspend the writes of an owner that loses a node.
     NoFreeze,
     /// The engine does not compare the revision.
     AnyRevision,
-    /// The handler does not write when the set stays the same.
+    /// The fence-peer handler skips its write when the current nodes stay the same.
     SameSetNotWritten,
     /// The agent has read DRBD's state before it read the record.
     LookedBeforeRead,
-    /// Writes are resumed after the record was read, not written.
+    /// The owner resumes I/O after it has only read the record, without writing it.
     ResumedByReading,
     /// Before all writes are resumed, only the lost nodes are recorded as outdated.
     ResumedForTheLostOnly,
-    /// An answer to an older question is accepted for the last one.
+    /// The response to an older request is accepted as the response to the latest request.
     AnyTicket,
     /// DRBD uses the answer of a handler that it called for an earlier loss.
     OldVerdict,
-    /// DRBD's writes stay suspended when the handler has failed: nothing asks again.
+    /// I/O stays suspended after the fence-peer handler has failed, because the agent never resumes
+    /// it.
     NeverResumed,
     /// A failed disk of the owner is not recorded.
     OwnDiskNotRecorded,
-    /// Another fault happens before a failed disk is recorded. This is not a rule, but the limit of one.
+    /// Another fault happens before a failed disk is recorded. This breaks no rule, but shows the
+    /// limit of rule 7.
     InTheWindow,
     /// A node that becomes Primary serves at once, without reading the record again.
     ServedUnconfirmed,
@@ -52,11 +54,11 @@ pub(crate) enum Broken {
     KeepAliveAlone,
     /// Two clocks may differ by more than the margin.
     NoMargin,
-    /// DRBD notices a lost connection later than the setup says.
+    /// DRBD notices a lost connection later than `Config::notices_loss` says.
     LossNoticedLate,
     /// Proof that a node is off is kept when the record has changed since.
     OldProof,
-    /// A waiting node does not wait again from the beginning when the other node was seen to serve meanwhile.
+    /// A new owner does not restart its wait when the former owner was connected meanwhile.
     WaitNotBegunAgain,
     /// A missing heartbeat is taken as proof that the node is off.
     AlarmIsEvidence,
@@ -68,22 +70,24 @@ pub(crate) enum Broken {
     RenewalUnseen,
     /// The owner counts every disconnected node as outdated for rule 5.
     LostIsOutdated,
-    /// Writes are resumed without the engine because the peer is confirmed off. This is not a rule, but a wish.
+    /// I/O resumes without the engine because the peer is confirmed off. This breaks no existing
+    /// rule, but shows that this tempting shortcut loses writes.
     OffIsOutdated,
 }
 
 thread_local! {
-    static BROKEN: Cell<Option<Broken>> = const { Cell::new(None) };
+    static BROKEN_RULE: Cell<Option<Broken>> = const { Cell::new(None) };
 }
 
-pub(crate) fn broken(how: Broken) -> bool {
-    BROKEN.get() == Some(how)
+/// Whether the test on this thread breaks `rule`.
+pub(crate) fn is_broken(rule: Broken) -> bool {
+    BROKEN_RULE.get() == Some(rule)
 }
 
-/// Whether this comparison is skipped by the current test.
-pub(crate) fn left_out(comparison: Refused) -> bool {
-    match BROKEN.get() {
-        Some(Broken::Comparison(out)) => comparison == out,
+/// Whether the current test skips the check that raises this refusal.
+pub(crate) fn is_check_skipped(comparison: Refused) -> bool {
+    match BROKEN_RULE.get() {
+        Some(Broken::Comparison(skipped)) => comparison == skipped,
         Some(Broken::AnyoneOutdates) => {
             matches!(comparison, Refused::NotOwner | Refused::LastCurrent)
         }
@@ -92,9 +96,9 @@ pub(crate) fn left_out(comparison: Refused) -> bool {
 }
 
 /// Runs `check` with a rule broken.
-pub(crate) fn with_broken<T>(how: Broken, check: impl FnOnce() -> T) -> T {
-    BROKEN.set(Some(how));
+pub(crate) fn with_broken<T>(rule: Broken, check: impl FnOnce() -> T) -> T {
+    BROKEN_RULE.set(Some(rule));
     let result = check();
-    BROKEN.set(None);
+    BROKEN_RULE.set(None);
     result
 }

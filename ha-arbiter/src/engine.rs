@@ -86,13 +86,13 @@ impl Request {
                 .mark_current(swap)
                 .map(|seen| Answer::Seen(Some(seen))),
         };
-        Answer::of(answer)
+        Answer::from_result(answer)
     }
 }
 
 impl Answer {
     /// Splits an engine's result into the answer for the protocol and the error for the log.
-    pub(crate) fn of(result: Result<Answer>) -> (Answer, Option<Error>) {
+    pub(crate) fn from_result(result: Result<Answer>) -> (Answer, Option<Error>) {
         match result {
             Ok(answer) => (answer, None),
             Err(error) if error.kind() == ErrorKind::Lost => (Answer::Lost, Some(error)),

@@ -42,7 +42,7 @@ pub enum ErrorKind {
     Malformed,
 }
 
-/// One line, so that an error returned from `main` is readable; `{:#?}` shows the fields.
+/// Prints one line, so that an error returned from `main` is readable; `{:#?}` shows the fields.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if f.alternate() {

@@ -8,10 +8,20 @@
 //! [`Etcd`] makes blocking requests for one resource. [`Session`] batches those of all resources of
 //! a node, under one lease. Both use the same keys and values.
 //!
+//! # Invariants
+//!
 //! Two functions of etcd are not relied on: a former leader may still answer keep-alives, and a
 //! lease may end too early (both until 3.4.31 and 3.5.13). Therefore a renewal only counts when a
 //! transaction has confirmed the owner's key, and the protocol waits until the old owner must have
-//! stopped, whatever etcd reports about its lease.
+//! stopped, whatever etcd reports about its lease. Otherwise two nodes could be active at once.
+//!
+//! A swap whose result is unknown is not repeated at another endpoint. If the first attempt had
+//! succeeded, the second would fail its comparison, and [`ErrorKind::Lost`] would wrongly tell the
+//! caller that nothing was changed.
+//!
+//! Responses from another etcd cluster, or from a cluster that was restored from a backup, are
+//! refused (see [`Known`]). The record there may name a node as current that has since missed
+//! acknowledged writes.
 
 mod call;
 mod capacity;
@@ -37,10 +47,10 @@ use serde_json::{Value, json};
 
 use crate::engine::Engine;
 use crate::error::{Error, ErrorKind, Result};
-use crate::node::{Members, Node, Nodes, is_name};
+use crate::node::{Members, Node, Nodes, is_valid_name};
 use crate::record::{Lease, Record, Revision, Swap, VersionedRecord};
-use http::{Again, Http};
-use wire::{Owner, decode, decode_record, encode, encode_record, number};
+use http::{Http, Retry};
+use wire::{OwnerValue, decode_record, decode_text, encode_base64, encode_record, parse_u64};
 
 pub use call::{Call, Reply};
 pub use client::Client;
@@ -50,23 +60,27 @@ pub use session::{Event, Lifetime, Session, SessionConfig};
 
 /// How to reach etcd, and the expected cluster.
 ///
-/// The connections that are made from clones of one value share which endpoint they ask first: only
-/// one of them has to wait for a failed member. They look its name up again only then.
+/// Connections that are made from clones of one value share which endpoint they try first, so only
+/// one connection has to wait for a failed member. They also share the resolved addresses, and look
+/// an endpoint's name up again only after it has failed.
 #[derive(Clone)]
 #[must_use]
 pub struct EtcdOptions {
     endpoints: Vec<String>,
-    first: Arc<AtomicUsize>,
-    names: names::Names,
+    /// The index of the endpoint to try first, shared by all clones.
+    first_endpoint: Arc<AtomicUsize>,
+    address_cache: names::AddressCache,
     prefix: String,
     deadline: Duration,
-    ca: Option<Vec<u8>>,
-    client: Option<(Vec<u8>, Vec<u8>)>,
+    ca_pem: Option<Vec<u8>>,
+    /// The client's certificate and its key, both as PEM.
+    client_identity: Option<(Vec<u8>, Vec<u8>)>,
+    /// The user name and the password.
     user: Option<(String, String)>,
     single_witness: bool,
-    leader: Option<String>,
+    preferred_leader: Option<String>,
     known: Option<Known>,
-    machine: Option<String>,
+    machine_id: Option<String>,
 }
 
 /// The identity and revision of a known etcd cluster: another cluster, or an older state of the
@@ -77,8 +91,8 @@ pub struct Known {
     pub cluster: u64,
     /// The newest revision that was seen.
     pub revision: u64,
-    /// The revision of the newest record that was seen. Other keys move `revision` on after a
-    /// restore, but not this one.
+    /// The revision of the newest record that was seen. After a restore, writes to other keys raise
+    /// etcd's revision again, but the record's revision still reveals the restore.
     pub record: u64,
     /// An older state was seen. The cluster is refused from then on, whatever its revisions become.
     pub restored: bool,
@@ -107,15 +121,15 @@ impl EtcdOptions {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
             prefix: "/ha-failover".to_owned(),
             deadline: Duration::from_secs(2),
-            ca: None,
-            client: None,
+            ca_pem: None,
+            client_identity: None,
             user: None,
             single_witness: false,
-            leader: None,
+            preferred_leader: None,
             known: None,
-            first: Arc::default(),
-            names: names::Names::default(),
-            machine: None,
+            first_endpoint: Arc::default(),
+            address_cache: names::AddressCache::default(),
+            machine_id: None,
         }
     }
 
@@ -134,7 +148,7 @@ impl EtcdOptions {
     /// The CA certificates (PEM) for etcd's certificate. They are required for `https`: the
     /// system's are not used.
     pub fn ca(mut self, pem: impl Into<Vec<u8>>) -> Self {
-        self.ca = Some(pem.into());
+        self.ca_pem = Some(pem.into());
         self
     }
 
@@ -145,7 +159,7 @@ impl EtcdOptions {
         certificate: impl Into<Vec<u8>>,
         key: impl Into<Vec<u8>>,
     ) -> Self {
-        self.client = Some((certificate.into(), key.into()));
+        self.client_identity = Some((certificate.into(), key.into()));
         self
     }
 
@@ -164,14 +178,14 @@ impl EtcdOptions {
 
     /// The endpoint to which [`Client::hand_over_leadership`] moves etcd's leader.
     pub fn preferred_leader(mut self, endpoint: impl Into<String>) -> Self {
-        self.leader = Some(endpoint.into());
+        self.preferred_leader = Some(endpoint.into());
         self
     }
 
     /// A unique id of this machine. Another machine that manages the same resource under
     /// this node's name is then refused: two clusters of nodes with one prefix.
     pub fn machine(mut self, id: impl Into<String>) -> Self {
-        self.machine = Some(id.into());
+        self.machine_id = Some(id.into());
         self
     }
 
@@ -182,7 +196,7 @@ impl EtcdOptions {
     }
 }
 
-/// Without password and key.
+/// Omits the password and the client's key, so that they cannot reach a log.
 impl fmt::Debug for EtcdOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EtcdOptions")
@@ -211,45 +225,51 @@ pub struct Etcd {
     members: Members,
     me: Node,
     resource: String,
-    /// What the names of all its keys begin with.
-    below: String,
-    record: String,
-    owner: String,
+    /// `PREFIX/RESOURCE/`, with which all keys of this resource begin.
+    key_prefix: String,
+    /// The full key of the record, in base64.
+    record_key: String,
+    /// The full key that exists while the owner holds its lease, in base64.
+    owner_key: String,
     machine: Option<String>,
     notes: BTreeMap<String, Note>,
-    lease: Option<Held>,
+    lease: Option<HeldLease>,
+    /// The number of voting members, or `None` if etcd does not list them to this user.
     voters: Option<usize>,
-    /// For how long etcd keeps the owner's lease, if that is longer than it was asked for.
-    longer: Option<Duration>,
+    /// The length of the owner's lease as etcd has granted it, if that is longer than requested.
+    longer_lease: Option<Duration>,
 }
 
 /// A value that an agent shares with its peers, stored beside the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Note {
-    /// Its text.
+    /// The text of the note.
     pub text: String,
-    /// The etcd revision at which it was written.
+    /// The etcd revision at which the note was written.
     pub revision: u64,
 }
 
-/// The names of the keys of a resource, and what those of the notes begin with.
-const RECORD: &str = "record";
-const OWNER: &str = "owner";
-const NOTES: &str = "notes/";
-/// Left by a node that has found etcd restored from a backup.
-const RESTORED: &str = "restored";
-/// Never exists. Deleting it turns a read into a write, which cannot be stale.
-const BARRIER: &str = "barrier";
+/// The key of the record. This and the following names are relative to `PREFIX/RESOURCE/`.
+const RECORD_KEY: &str = "record";
+/// The key that exists while the owner holds its lease.
+const OWNER_KEY: &str = "owner";
+const NOTES_PREFIX: &str = "notes/";
+/// The key that a node writes when it finds etcd restored from a backup, to warn the other nodes.
+const RESTORED_KEY: &str = "restored";
+/// A key that never exists. Deleting it turns a read into a write, which cannot be stale.
+const BARRIER_KEY: &str = "barrier";
 
 /// The name of the note that has the last record that was [forgotten](Etcd::forget): a JSON object,
 /// whose `current` has the names of the nodes with every acknowledged write.
 pub const FORGOTTEN: &str = "forgotten";
 
+/// The owner's lease that this connection has acquired.
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct HeldLease {
+    /// The token for the state machine: the revision at which the owner's key was written.
     lease: Lease,
-    id: i64,
+    etcd_id: i64,
 }
 
 impl Etcd {
@@ -265,45 +285,46 @@ impl Etcd {
         members: Members,
         me: &str,
     ) -> Result<Self> {
-        let wrong =
+        let config_error =
             |why: String| Error::new(ErrorKind::Config, format!("resource {resource}"), why);
-        if !is_name(resource) {
-            return Err(wrong("invalid resource name".to_owned()));
+        if !is_valid_name(resource) {
+            return Err(config_error("invalid resource name".to_owned()));
         }
         let node = members
             .node(me)
-            .ok_or_else(|| wrong(format!("{me} is not one of its nodes")))?;
-        let below = format!("{}/{resource}/", options.prefix.trim_end_matches('/'));
-        let key = |of: &str| encode(format!("{below}{of}"));
-        let (record, owner, single) = (key(RECORD), key(OWNER), options.single_witness);
-        let machine = options.machine.clone();
+            .ok_or_else(|| config_error(format!("{me} is not one of its nodes")))?;
+        let key_prefix = format!("{}/{resource}/", options.prefix.trim_end_matches('/'));
+        let key = |name: &str| encode_base64(format!("{key_prefix}{name}"));
+        let (record_key, owner_key, single_witness) =
+            (key(RECORD_KEY), key(OWNER_KEY), options.single_witness);
+        let machine = options.machine_id.clone();
         let mut http = Http::new(options)?;
-        http.warning = Some(json!({"key": key(RESTORED), "value": encode(me)}));
-        http.barrier = Some(json!({"requestDeleteRange": {"key": key(BARRIER)}}));
+        http.restore_marker = Some(json!({"key": key(RESTORED_KEY), "value": encode_base64(me)}));
+        http.barrier_operation = Some(json!({"requestDeleteRange": {"key": key(BARRIER_KEY)}}));
         let voters = http.voters()?;
-        suitability::check_voters(voters, single)?;
+        suitability::check_voters(voters, single_witness)?;
         Ok(Etcd {
             http,
             members,
             me: node,
             resource: resource.to_owned(),
-            below,
-            record,
-            owner,
+            key_prefix,
+            record_key,
+            owner_key,
             machine,
             notes: BTreeMap::new(),
             lease: None,
             voters,
-            longer: None,
+            longer_lease: None,
         })
     }
 
     /// A warning if etcd has too few members, or grants longer leases than requested.
     #[must_use]
     pub fn cost(&self) -> Option<String> {
-        let few = suitability::voters_warning(self.voters);
-        let late = self.longer.map(suitability::lease_warning);
-        let all: Vec<_> = few.into_iter().chain(late).collect();
+        let voters_warning = suitability::voters_warning(self.voters);
+        let lease_warning = self.longer_lease.map(suitability::lease_warning);
+        let all: Vec<_> = voters_warning.into_iter().chain(lease_warning).collect();
         (!all.is_empty()).then(|| all.join("; "))
     }
 
@@ -330,14 +351,15 @@ impl Etcd {
     ///
     /// As [`Engine::release`].
     pub fn forget(&mut self) -> Result<Option<Nodes>> {
-        let kept = encode(format!("{}{NOTES}{FORGOTTEN}", self.below));
+        let forgotten_key = encode_base64(format!("{}{NOTES_PREFIX}{FORGOTTEN}", self.key_prefix));
         let read = |key: &str| json!({"requestRange": {"key": key}});
         let delete = |key: &str| json!({"requestDeleteRange": {"key": key}});
         loop {
-            let both = json!({"success": [read(&self.record), read(&kept)]});
-            let found = self.http.post("kv/txn", &both, Again::Yes)?;
+            let both = json!({"success": [read(&self.record_key), read(&forgotten_key)]});
+            let found = self.http.send_checked("kv/txn", &both, Retry::Yes)?;
             let found = |place: usize| &found["responses"][place]["response_range"]["kvs"][0];
-            // That of another cluster, or of a node that was renamed since, is deleted as well.
+            // A record that cannot be decoded is deleted too. It may belong to another cluster, or
+            // name a node that has since been renamed.
             let current = |value: &Value| {
                 let record = decode_record(value, &self.members, &self.resource);
                 record.ok().map(|record| record.current)
@@ -346,14 +368,15 @@ impl Etcd {
             if record.is_null() {
                 return Ok(current(&found(1)["value"]));
             }
-            // DRBD's handler may change it meanwhile.
-            let same = json!([{
-                "key": self.record, "target": "MOD", "result": "EQUAL", "modRevision": record["mod_revision"],
+            // The fence-peer handler may change the record meanwhile, so the deletion compares the
+            // revision and the loop retries.
+            let unchanged = json!([{
+                "key": self.record_key, "target": "MOD", "result": "EQUAL", "modRevision": record["mod_revision"],
             }]);
-            let keep = json!({"requestPut": {"key": kept, "value": record["value"]}});
-            let then = json!([keep, delete(&self.record), delete(&self.owner)]);
-            let swap = json!({"compare": same, "success": then});
-            if self.http.post("kv/txn", &swap, Again::Yes)?["succeeded"] == true {
+            let keep = json!({"requestPut": {"key": forgotten_key, "value": record["value"]}});
+            let then = json!([keep, delete(&self.record_key), delete(&self.owner_key)]);
+            let swap = json!({"compare": unchanged, "success": then});
+            if self.http.send_checked("kv/txn", &swap, Retry::Yes)?["succeeded"] == true {
                 return Ok(current(&record["value"]));
             }
         }
@@ -366,12 +389,12 @@ impl Etcd {
     ///
     /// As [`Engine::release`].
     pub fn discard(&mut self) -> Result<()> {
-        let all = [RECORD, OWNER, RESTORED, &format!("{NOTES}{FORGOTTEN}")].map(
-            |key| json!({"requestDeleteRange": {"key": encode(format!("{}{key}", self.below))}}),
+        let all = [RECORD_KEY, OWNER_KEY, RESTORED_KEY, &format!("{NOTES_PREFIX}{FORGOTTEN}")].map(
+            |key| json!({"requestDeleteRange": {"key": encode_base64(format!("{}{key}", self.key_prefix))}}),
         );
         let deleted = self
             .http
-            .post("kv/txn", &json!({"success": all}), Again::Yes);
+            .send_checked("kv/txn", &json!({"success": all}), Retry::Yes);
         deleted.map(drop)
     }
 
@@ -389,32 +412,34 @@ impl Etcd {
     ///
     /// As [`Engine::release`].
     pub fn leave(&mut self, name: &str, text: Option<&str>, lasts: Option<Duration>) -> Result<()> {
-        let key = encode(format!("{}{NOTES}{name}", self.below));
+        let key = encode_base64(format!("{}{NOTES_PREFIX}{name}", self.key_prefix));
         let Some(text) = text else {
-            let deleted = self
-                .http
-                .post("kv/deleterange", &json!({"key": key}), Again::Yes);
+            let deleted =
+                self.http
+                    .send_checked("kv/deleterange", &json!({"key": key}), Retry::Yes);
             return deleted.map(drop);
         };
-        let mut put = json!({"key": key, "value": encode(text)});
+        let mut put = json!({"key": key, "value": encode_base64(text)});
         if let Some(lasts) = lasts {
-            put["lease"] = json!(self.grant(lasts)?.0.to_string());
+            put["lease"] = json!(self.grant_lease(lasts)?.0.to_string());
         }
-        self.http.post("kv/put", &put, Again::Yes).map(drop)
+        self.http.send_checked("kv/put", &put, Retry::Yes).map(drop)
     }
 
-    /// A transaction that only happens if the record still has the expected revision.
-    fn swap(&mut self, swap: &Swap, then: &[Value]) -> Result<(u64, Value)> {
+    /// Writes the record and executes `then` in one transaction, if the record still has the
+    /// expected revision. Returns the new revision and etcd's response.
+    fn compare_and_swap(&mut self, swap: &Swap, then: &[Value]) -> Result<(u64, Value)> {
         let value = encode_record(&swap.record, &self.members, &self.resource)?;
-        let mut success = vec![json!({"requestPut": {"key": self.record, "value": encode(value)}})];
+        let mut success =
+            vec![json!({"requestPut": {"key": self.record_key, "value": encode_base64(value)}})];
         success.extend_from_slice(then);
         let compare = json!([{
-            "key": self.record, "target": "MOD", "result": "EQUAL", "modRevision": swap.expect.0.to_string(),
+            "key": self.record_key, "target": "MOD", "result": "EQUAL", "modRevision": swap.expect.0.to_string(),
         }]);
-        let answer = self.http.post(
+        let answer = self.http.send_checked(
             "kv/txn",
             &json!({"compare": compare, "success": success}),
-            Again::No,
+            Retry::No,
         )?;
         if answer["succeeded"] != true {
             let why = "the record has changed since it was read";
@@ -424,38 +449,38 @@ impl Etcd {
                 why,
             ));
         }
-        let revision = number(&answer["header"]["revision"])?;
+        let revision = parse_u64(&answer["header"]["revision"])?;
         self.http.check_record(revision)?;
         Ok((revision, answer))
     }
 
-    /// Changes who is current, and checks whether the owner's lease is still valid.
-    fn mark(&mut self, swap: &Swap) -> Result<VersionedRecord> {
-        let range = json!({"requestRange": {"key": self.owner}});
-        let (revision, answer) = self.swap(swap, &[range])?;
+    /// Writes a change of the current nodes, and reads whether the owner's lease is still valid.
+    fn write_current_nodes(&mut self, swap: &Swap) -> Result<VersionedRecord> {
+        let range = json!({"requestRange": {"key": self.owner_key}});
+        let (revision, answer) = self.compare_and_swap(swap, &[range])?;
         let held = !answer["responses"][1]["response_range"]["kvs"].is_null();
-        Ok(seen(swap.record, revision, held))
+        Ok(versioned_record(swap.record, revision, held))
     }
 
-    /// The id of a new lease, and how long it lasts.
-    fn grant(&mut self, lease: Duration) -> Result<(i64, Duration)> {
+    /// Requests a new lease, and returns its id and the length that etcd has granted.
+    fn grant_lease(&mut self, lease: Duration) -> Result<(i64, Duration)> {
         let ttl = lease.as_secs().max(1).to_string();
         let granted = self
             .http
-            .post("lease/grant", &json!({"TTL": ttl}), Again::Yes)?;
-        let lasts = Duration::from_secs(number(&granted["TTL"])?);
-        Ok((number(&granted["ID"])? as i64, lasts))
+            .send_checked("lease/grant", &json!({"TTL": ttl}), Retry::Yes)?;
+        let lasts = Duration::from_secs(parse_u64(&granted["TTL"])?);
+        Ok((parse_u64(&granted["ID"])? as i64, lasts))
     }
 
-    /// Ends an unused lease. If that fails, it expires.
-    fn revoke(&mut self, id: i64) {
+    /// Ends an unused lease. A failure is ignored, because the lease then expires by itself.
+    fn revoke_lease(&mut self, id: i64) {
         let _ = self
             .http
-            .post("lease/revoke", &json!({"ID": id.to_string()}), Again::No);
+            .send_checked("lease/revoke", &json!({"ID": id.to_string()}), Retry::No);
     }
 }
 
-fn seen(record: Record, revision: u64, held: bool) -> VersionedRecord {
+fn versioned_record(record: Record, revision: u64, held: bool) -> VersionedRecord {
     VersionedRecord {
         record,
         revision: Revision(revision),
@@ -465,73 +490,78 @@ fn seen(record: Record, revision: u64, held: bool) -> VersionedRecord {
 
 impl Engine for Etcd {
     fn observe(&mut self) -> Result<Option<VersionedRecord>> {
-        // Everything below the resource: `0` follows `/`.
-        let end = format!("{}0", self.below.trim_end_matches('/'));
-        let all = json!({"requestRange": {"key": encode(&self.below), "rangeEnd": encode(end)}});
+        // The range covers all keys of the resource, because `0` is the byte after `/`.
+        let end = format!("{}0", self.key_prefix.trim_end_matches('/'));
+        let all = json!({"requestRange": {"key": encode_base64(&self.key_prefix), "rangeEnd": encode_base64(end)}});
         let answer = self
             .http
-            .post("kv/txn", &json!({"success": [all]}), Again::Yes)?;
+            .send_checked("kv/txn", &json!({"success": [all]}), Retry::Yes)?;
         let found = &answer["responses"][0]["response_range"]["kvs"];
         let mut keys = BTreeMap::new();
         for found in found.as_array().map_or(&[][..], Vec::as_slice) {
-            let key = decode(&found["key"])?;
-            if let Some(name) = key.strip_prefix(&self.below) {
+            let key = decode_text(&found["key"])?;
+            if let Some(name) = key.strip_prefix(&self.key_prefix) {
                 keys.insert(name.to_owned(), found);
             }
         }
-        if keys.contains_key(RESTORED) {
-            return Err(http::restored());
+        if keys.contains_key(RESTORED_KEY) {
+            return Err(http::restored_error());
         }
         self.notes.clear();
-        for (name, found) in keys.iter().filter(|(name, _)| *name != RECORD) {
-            let text = decode(&found["value"])?;
+        for (name, found) in keys.iter().filter(|(name, _)| *name != RECORD_KEY) {
+            let text = decode_text(&found["value"])?;
             let me = self.members.name(self.me).unwrap_or_default();
             suitability::check_writer(&text, &self.resource, me, self.machine.as_deref())?;
-            if let Some(name) = name.strip_prefix(NOTES) {
-                let revision = number(&found["mod_revision"])?;
+            if let Some(name) = name.strip_prefix(NOTES_PREFIX) {
+                let revision = parse_u64(&found["mod_revision"])?;
                 self.notes.insert(name.to_owned(), Note { text, revision });
             }
         }
-        let Some(record) = keys.get(RECORD) else {
-            // It has taken the place of the last record.
-            if let Some(kept) = self.notes.get(FORGOTTEN) {
-                self.http.check_record(kept.revision)?;
+        let Some(record) = keys.get(RECORD_KEY) else {
+            // The note `FORGOTTEN` has replaced the last record, so its revision reveals a restore.
+            if let Some(forgotten) = self.notes.get(FORGOTTEN) {
+                self.http.check_record(forgotten.revision)?;
             }
             return Ok(None);
         };
-        let revision = number(&record["mod_revision"])?;
+        let revision = parse_u64(&record["mod_revision"])?;
         self.http.check_record(revision)?;
         let record = decode_record(&record["value"], &self.members, &self.resource)?;
-        Ok(Some(seen(record, revision, keys.contains_key(OWNER))))
+        Ok(Some(versioned_record(
+            record,
+            revision,
+            keys.contains_key(OWNER_KEY),
+        )))
     }
 
     fn acquire(&mut self, swap: &Swap) -> Result<(VersionedRecord, Lease)> {
-        let (id, lasts) = self.grant(swap.record.lease)?;
-        self.longer = Some(lasts).filter(|lasts| *lasts > swap.record.lease);
+        let (id, lasts) = self.grant_lease(swap.record.lease)?;
+        self.longer_lease = Some(lasts).filter(|lasts| *lasts > swap.record.lease);
         let name = self.members.name(self.me).unwrap_or_default();
-        let owner = Owner {
+        let owner = OwnerValue {
             epoch: swap.record.epoch,
             machine: self.machine.as_deref(),
             node: name,
         };
-        let value = encode(owner.to_json());
+        let value = encode_base64(owner.to_json());
         let owner =
-            json!({"requestPut": {"key": self.owner, "value": value, "lease": id.to_string()}});
-        // What an earlier record knew is out of date from now on.
-        let kept = encode(format!("{}{NOTES}{FORGOTTEN}", self.below));
-        let outdated = json!({"requestDeleteRange": {"key": kept}});
-        match self.swap(swap, &[owner, outdated]) {
+            json!({"requestPut": {"key": self.owner_key, "value": value, "lease": id.to_string()}});
+        // The forgotten record's list of current nodes is out of date once there is an owner again.
+        let forgotten_key = encode_base64(format!("{}{NOTES_PREFIX}{FORGOTTEN}", self.key_prefix));
+        let delete_forgotten = json!({"requestDeleteRange": {"key": forgotten_key}});
+        match self.compare_and_swap(swap, &[owner, delete_forgotten]) {
             Ok((revision, _)) => {
                 let lease = Lease(revision);
-                if let Some(old) = self.lease.replace(Held { lease, id }) {
-                    self.revoke(old.id);
+                if let Some(old) = self.lease.replace(HeldLease { lease, etcd_id: id }) {
+                    self.revoke_lease(old.etcd_id);
                 }
-                Ok((seen(swap.record, revision, true), lease))
+                Ok((versioned_record(swap.record, revision, true), lease))
             }
             Err(error) => {
-                // Without an answer it may have happened: then the lease expires.
+                // After any error but a conflict the swap may have happened, so the new lease is
+                // left to expire.
                 if error.kind() == ErrorKind::Lost {
-                    self.revoke(id);
+                    self.revoke_lease(id);
                 }
                 Err(error)
             }
@@ -544,21 +574,21 @@ impl Engine for Etcd {
             .lease
             .filter(|held| held.lease == lease)
             .ok_or_else(|| gone("another process has taken it"))?;
-        let id = held.id.to_string();
-        let kept = self
-            .http
-            .post("lease/keepalive", &json!({"ID": id}), Again::Yes)?;
-        if kept["result"]["TTL"].is_null() {
+        let id = held.etcd_id.to_string();
+        let keepalive =
+            self.http
+                .send_checked("lease/keepalive", &json!({"ID": id}), Retry::Yes)?;
+        if keepalive["result"]["TTL"].is_null() {
             return Err(gone("it has expired"));
         }
         let compare = json!([
-            {"key": self.owner, "target": "MOD", "result": "EQUAL", "modRevision": lease.0.to_string()},
-            {"key": self.owner, "target": "LEASE", "result": "EQUAL", "lease": id},
+            {"key": self.owner_key, "target": "MOD", "result": "EQUAL", "modRevision": lease.0.to_string()},
+            {"key": self.owner_key, "target": "LEASE", "result": "EQUAL", "lease": id},
         ]);
         // Without a read in the transaction, any member would answer from its local state.
-        let read = json!([{"requestRange": {"key": self.owner}}]);
+        let read = json!([{"requestRange": {"key": self.owner_key}}]);
         let confirm = json!({"compare": compare, "success": read, "failure": read});
-        let confirmed = self.http.post("kv/txn", &confirm, Again::Yes)?;
+        let confirmed = self.http.send_checked("kv/txn", &confirm, Retry::Yes)?;
         if confirmed["succeeded"] != true {
             return Err(gone("another process has taken it"));
         }
@@ -566,20 +596,20 @@ impl Engine for Etcd {
     }
 
     fn release(&mut self, swap: &Swap) -> Result<VersionedRecord> {
-        let delete = json!({"requestDeleteRange": {"key": self.owner}});
-        let (revision, _) = self.swap(swap, &[delete])?;
+        let delete = json!({"requestDeleteRange": {"key": self.owner_key}});
+        let (revision, _) = self.compare_and_swap(swap, &[delete])?;
         if let Some(held) = self.lease.take() {
-            self.revoke(held.id);
+            self.revoke_lease(held.etcd_id);
         }
-        Ok(seen(swap.record, revision, false))
+        Ok(versioned_record(swap.record, revision, false))
     }
 
     fn mark_outdated(&mut self, swap: &Swap) -> Result<VersionedRecord> {
-        self.mark(swap)
+        self.write_current_nodes(swap)
     }
 
     fn mark_current(&mut self, swap: &Swap) -> Result<VersionedRecord> {
-        self.mark(swap)
+        self.write_current_nodes(swap)
     }
 }
 

@@ -1,4 +1,16 @@
-//! The logic of DRBD's fence-peer handler: rule 1.
+//! The logic of DRBD's fence-peer handler, which records a disconnected peer as outdated (rule 1).
+//!
+//! # Invariants
+//!
+//! The handler lets I/O resume only after the engine has confirmed its own swap that removes the
+//! peer from the current nodes. If I/O resumed earlier, the peer could take over without the writes
+//! that this node acknowledges from then on.
+//!
+//! The handler writes even if the peer is already not current. The new revision makes every older
+//! request fail that would add the peer again.
+//!
+//! A conflict restarts the handler from the read. Every other failure leaves I/O suspended, which
+//! costs availability but no data.
 
 use crate::engine::{Answer, Request};
 use crate::node::{Node, Nodes};
@@ -11,13 +23,13 @@ use crate::refused::Refused;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Helper {
     me: Node,
-    lost: Node,
+    lost_peer: Node,
 }
 
 /// What the handler does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
-    /// Send this to the engine and pass the answer to [`Helper::handle_response`].
+    /// Send the request to the engine and pass the answer to [`Helper::handle_response`].
     Ask(Request),
     /// The peer is recorded as outdated: I/O resumes (exit status 4).
     Outdated,
@@ -26,14 +38,21 @@ pub enum Step {
 }
 
 impl Helper {
-    /// Starts on `me`, because `lost` is no longer connected. The local disk must be UpToDate.
+    /// Starts the handler on node `me` for the disconnected peer `lost`. The local disk must be
+    /// UpToDate.
     ///
     /// # Errors
     ///
     /// [`Refused::DiskNotUpToDate`]: the peer may have the only good replica.
     pub fn new(me: Node, lost: Node, up_to_date: bool) -> Result<(Self, Step), Refused> {
         Refused::DiskNotUpToDate.unless(up_to_date)?;
-        Ok((Helper { me, lost }, Step::Ask(Request::Observe)))
+        Ok((
+            Helper {
+                me,
+                lost_peer: lost,
+            },
+            Step::Ask(Request::Observe),
+        ))
     }
 
     /// Processes the engine's answer to the request `asked`.
@@ -41,7 +60,7 @@ impl Helper {
     pub fn handle_response(self, asked: &Request, answer: Answer) -> Step {
         match (asked, answer) {
             (Request::Observe, Answer::Seen(Some(seen))) => {
-                match seen.outdate(self.me, Nodes::only(self.lost)) {
+                match seen.swap_to_outdate(self.me, Nodes::only(self.lost_peer)) {
                     Ok(swap) => Step::Ask(Request::MarkOutdated(swap)),
                     Err(why) => Step::Unfenced(why),
                 }

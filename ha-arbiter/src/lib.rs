@@ -37,11 +37,15 @@
 //! 7. A node whose disk has failed, or that has shut down cleanly, is recorded as outdated.
 //! 8. Late responses and requests have no effect, and fencing evidence expires when another node
 //!    changes the record.
+//! 9. A node that is not current may also take over if it sees all nodes connected and Secondary,
+//!    and is in sync with a current node.
+//! 10. The owner of a pair may promise to leave the network before its lease ends. Its peer then
+//!     waits only for that shorter client lease.
 //!
 //! # Not included
 //!
-//! It starts and stops nothing. The program that uses it carries out each [`Action`], and has a
-//! watchdog that resets the node at [`Agent::until`].
+//! This crate starts and stops nothing. The program that uses it carries out each [`Action`], and
+//! has a watchdog that resets the node at [`Agent::until`].
 
 mod agent;
 #[cfg(test)]
@@ -68,7 +72,7 @@ pub use node::{Members, Node, Nodes};
 pub use record::{Lease, Record, Revision, Swap, VersionedRecord};
 pub use refused::Refused;
 
-// Released names.
+// Earlier releases used these type names, so they must keep working.
 #[doc(hidden)]
 #[deprecated(since = "0.2.2", note = "use `Config`")]
 pub type Setup = Config;

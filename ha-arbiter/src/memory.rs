@@ -1,4 +1,4 @@
-//! An engine in memory: the reference for the others.
+//! An engine in memory, which defines the behaviour that the other engines must have.
 
 use crate::engine::Engine;
 use crate::error::{Error, ErrorKind, Result};
@@ -26,9 +26,9 @@ impl Memory {
         self.lease = None;
     }
 
-    /// Writes the record that `swap` brings if its revision fits, and leaves `lease` as the
-    /// owner's.
-    fn swap(&mut self, swap: &Swap, lease: Option<Lease>) -> Result<VersionedRecord> {
+    /// Writes the record of `swap` if the revision is the expected one, and sets the owner's lease
+    /// to `lease`.
+    fn compare_and_swap(&mut self, swap: &Swap, lease: Option<Lease>) -> Result<VersionedRecord> {
         if swap.expect != self.revision {
             let why = format!("its revision is {}, not {}", self.revision.0, swap.expect.0);
             return Err(Error::new(ErrorKind::Lost, "record in memory", why));
@@ -36,10 +36,10 @@ impl Memory {
         self.record = Some(swap.record);
         self.revision.0 += 1;
         self.lease = lease;
-        Ok(self.seen(swap.record))
+        Ok(self.versioned(swap.record))
     }
 
-    fn seen(&self, record: Record) -> VersionedRecord {
+    fn versioned(&self, record: Record) -> VersionedRecord {
         VersionedRecord {
             record,
             revision: self.revision,
@@ -50,12 +50,12 @@ impl Memory {
 
 impl Engine for Memory {
     fn observe(&mut self) -> Result<Option<VersionedRecord>> {
-        Ok(self.record.map(|record| self.seen(record)))
+        Ok(self.record.map(|record| self.versioned(record)))
     }
 
     fn acquire(&mut self, swap: &Swap) -> Result<(VersionedRecord, Lease)> {
         let lease = Lease(self.revision.0 + 1);
-        Ok((self.swap(swap, Some(lease))?, lease))
+        Ok((self.compare_and_swap(swap, Some(lease))?, lease))
     }
 
     fn renew(&mut self, lease: Lease) -> Result<()> {
@@ -67,14 +67,14 @@ impl Engine for Memory {
     }
 
     fn release(&mut self, swap: &Swap) -> Result<VersionedRecord> {
-        self.swap(swap, None)
+        self.compare_and_swap(swap, None)
     }
 
     fn mark_outdated(&mut self, swap: &Swap) -> Result<VersionedRecord> {
-        self.swap(swap, self.lease)
+        self.compare_and_swap(swap, self.lease)
     }
 
     fn mark_current(&mut self, swap: &Swap) -> Result<VersionedRecord> {
-        self.swap(swap, self.lease)
+        self.compare_and_swap(swap, self.lease)
     }
 }

@@ -1,4 +1,5 @@
-//! Nodes in the protocol: numbers and sets of numbers.
+//! Identifies the nodes of a resource: by index and as sets in the protocol, and by name in an
+//! engine.
 
 use std::fmt;
 
@@ -93,10 +94,10 @@ impl Nodes {
 
     /// Iterates over the nodes in index order.
     pub fn iter(self) -> impl Iterator<Item = Node> {
-        let mut left = self.0;
+        let mut remaining_bits = self.0;
         std::iter::from_fn(move || {
-            let place = u8::try_from(left.trailing_zeros()).ok()?;
-            left &= left.checked_sub(1)?;
+            let place = u8::try_from(remaining_bits.trailing_zeros()).ok()?;
+            remaining_bits &= remaining_bits.checked_sub(1)?;
             Some(Node(place))
         })
     }
@@ -131,15 +132,16 @@ impl Members {
     pub fn new<S: Into<String>>(names: impl IntoIterator<Item = S>) -> Result<Self> {
         let mut names: Vec<String> = names.into_iter().map(Into::into).collect();
         names.sort_unstable();
-        let wrong = |why: String| Err(Error::new(ErrorKind::Config, "nodes of the resource", why));
-        if let Some(name) = names.iter().find(|name| !is_name(name)) {
-            return wrong(format!("{name:?} is not a valid node name"));
+        let config_error =
+            |why: String| Err(Error::new(ErrorKind::Config, "nodes of the resource", why));
+        if let Some(name) = names.iter().find(|name| !is_valid_name(name)) {
+            return config_error(format!("{name:?} is not a valid node name"));
         }
         if let Some(pair) = names.windows(2).find(|pair| pair[0] == pair[1]) {
-            return wrong(format!("{} is named twice", pair[0]));
+            return config_error(format!("{} is named twice", pair[0]));
         }
         if names.is_empty() || names.len() > Node::MOST {
-            return wrong(format!(
+            return config_error(format!(
                 "found {} names, expected 1 to {}",
                 names.len(),
                 Node::MOST
@@ -148,7 +150,7 @@ impl Members {
         Ok(Members(names))
     }
 
-    /// The node of this name.
+    /// The node that has this name, if it is a member.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<Node> {
         let place = self.0.iter().position(|known| known == name)?;
@@ -168,10 +170,11 @@ impl Members {
     }
 }
 
-/// Whether this can be the name of a node or a resource: it becomes part of keys.
-pub(crate) fn is_name(name: &str) -> bool {
-    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    !name.is_empty() && name.chars().all(fits)
+/// Whether `name` is valid for a node or a resource. The characters are restricted because names
+/// become part of etcd keys.
+pub(crate) fn is_valid_name(name: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    !name.is_empty() && name.chars().all(is_allowed)
 }
 
 #[cfg(test)]

@@ -3,6 +3,15 @@
 //! The kernel promotes a node only in the partition that has quorum, and blocks writes elsewhere.
 //! There is no record or lease, and [`Agent`] only decides the timing. Just after a resync two
 //! partitions can have quorum, and no promotion may be attempted: see [`Counted`].
+//!
+//! # Invariants
+//!
+//! A Secondary attempts a promotion only if it has quorum, is not outdated, and knows that its peer
+//! cannot keep quorum without it. Without the last condition both replicas could write.
+//!
+//! The watchdog's deadline, [`Agent::until`], advances only while this node is a Primary with
+//! quorum, or is Secondary with no part of the service. A node that has lost quorum and cannot stop
+//! its service is therefore reset, and does not go on answering clients beside the new active node.
 
 mod counted;
 
@@ -11,7 +20,8 @@ use std::time::Duration;
 
 pub use counted::{Counted, Pair};
 
-// Released names. Those of enums are re-exports, which cannot warn: a deprecated alias would break `use Old::*`.
+// Earlier releases used these names. The enums are re-exported, without a deprecation warning,
+// because a type alias would break `use Old::*`.
 #[doc(hidden)]
 pub use self::{Action as Turn, WaitReason as Why};
 #[doc(hidden)]
@@ -21,14 +31,15 @@ pub type Setup = Config;
 #[deprecated(since = "0.2.2", note = "use `Observation`")]
 pub type Sight = Observation;
 
-const FIRST_RETRY: Duration = Duration::from_millis(50);
+/// The delay after DRBD first refuses a promotion. It doubles with each further refusal.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The timeouts of an [`Agent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
     /// How long a standby waits for the previous active node to return.
     pub grace: Duration,
-    /// How much longer it waits for each preferred node that could take over as well.
+    /// How much longer a standby waits for each preferred node that could take over as well.
     pub turn: Duration,
     /// The delay before a refused promotion is retried.
     pub pause: Duration,
@@ -43,7 +54,7 @@ pub struct Observation {
     pub primary: bool,
     /// All volumes have a quorum here.
     pub quorum: bool,
-    /// Its data may be the newest: DRBD has not outdated it.
+    /// This node's data may be the newest: DRBD has not outdated it.
     pub fit: bool,
     /// With two replicas, the peer may keep quorum without this node: see [`Counted`]. A connection
     /// proves nothing, because a failed link is not detected at once.
@@ -60,15 +71,15 @@ pub struct Observation {
     pub preferred: u32,
 }
 
-/// What to do now.
+/// The action that the node must take after a poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// Ask DRBD, without any force, to make this node Primary; then start what is missing.
     Take,
-    /// Stop the service at once: DRBD lets it write nothing more.
+    /// Stop the service at once, because DRBD no longer lets this node write.
     #[doc(alias = "StepDown")]
     LetGo,
-    /// Nothing, for this reason.
+    /// There is nothing to do, for the given reason.
     Rest(WaitReason),
 }
 
@@ -130,14 +141,17 @@ impl fmt::Display for WaitReason {
 /// The state machine of one quorum resource on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Agent {
-    /// Since when no connected node serves, and this one could.
-    alone: Option<Duration>,
-    /// Since when this node has something of the service and no quorum.
-    lost: Option<Duration>,
-    /// No attempt before then.
-    again: Duration,
-    /// When this node was last seen to have a quorum, or nothing of the service.
-    good: Duration,
+    /// Since when this node could take over and no connected node is active. The grace period
+    /// starts at this time.
+    could_take_over_since: Option<Duration>,
+    /// Since when this node has been Primary, or has had part of the service, without being a
+    /// Primary with quorum.
+    quorum_lost_since: Option<Duration>,
+    /// The earliest time for the next promotion attempt.
+    retry_at: Duration,
+    /// When this node was last a Primary with quorum, or a Secondary with no part of the service.
+    /// The watchdog's deadline counts from this time.
+    last_safe_at: Duration,
     /// The last delay of [`Agent::promotion_refused`].
     backoff: Duration,
 }
@@ -147,10 +161,10 @@ impl Agent {
     #[must_use]
     pub fn new(now: Duration) -> Self {
         Agent {
-            alone: None,
-            lost: None,
-            again: Duration::ZERO,
-            good: now,
+            could_take_over_since: None,
+            quorum_lost_since: None,
+            retry_at: Duration::ZERO,
+            last_safe_at: now,
             backoff: Duration::ZERO,
         }
     }
@@ -161,43 +175,49 @@ impl Agent {
             self.backoff = Duration::ZERO;
         }
         if seen.primary && seen.quorum {
-            (self.alone, self.lost, self.good) = (None, None, now);
+            (
+                self.could_take_over_since,
+                self.quorum_lost_since,
+                self.last_safe_at,
+            ) = (None, None, now);
             return match seen.whole {
                 true => Action::Rest(WaitReason::Serves),
-                false if now < self.again => Action::Rest(WaitReason::Refused),
+                false if now < self.retry_at => Action::Rest(WaitReason::Refused),
                 false => Action::Take,
             };
         }
         if seen.primary || seen.left {
-            self.alone = None;
-            let since = *self.lost.get_or_insert(now);
-            // One that DRBD has demoted does not get its writes back.
-            let hopes = seen.primary && seen.waits && now < since + config.stop / 2;
-            return if hopes {
+            self.could_take_over_since = None;
+            let since = *self.quorum_lost_since.get_or_insert(now);
+            // Only a Primary with suspended I/O waits for quorum to return. A node that DRBD has
+            // demoted cannot resume its writes.
+            let waits_for_quorum = seen.primary && seen.waits && now < since + config.stop / 2;
+            return if waits_for_quorum {
                 Action::Rest(WaitReason::WritesWait)
             } else {
                 Action::LetGo
             };
         }
-        (self.lost, self.good) = (None, now);
+        (self.quorum_lost_since, self.last_safe_at) = (None, now);
         if seen.served {
-            self.alone = None;
+            self.could_take_over_since = None;
             return Action::Rest(WaitReason::Served);
         }
-        // The wait begins when this node could take over: others may have waited for the same link.
-        let lacks = [
+        // The grace period starts only when this node could take over, because a preferred node may
+        // have been waiting for the same link and must get its turn first.
+        let obstacles = [
             (!seen.quorum, WaitReason::NoQuorum),
             (!seen.fit, WaitReason::NotFit),
             (seen.uncounted, WaitReason::NotCounted),
         ];
-        if let Some((_, why)) = lacks.into_iter().find(|(lacks, _)| *lacks) {
-            self.alone = None;
+        if let Some((_, why)) = obstacles.into_iter().find(|(applies, _)| *applies) {
+            self.could_take_over_since = None;
             return Action::Rest(why);
         }
-        self.alone.get_or_insert(now);
+        self.could_take_over_since.get_or_insert(now);
         if self.grace_ends(config, seen).is_some_and(|end| now < end) {
             Action::Rest(WaitReason::Grace)
-        } else if now < self.again {
+        } else if now < self.retry_at {
             Action::Rest(WaitReason::Refused)
         } else {
             Action::Take
@@ -207,19 +227,19 @@ impl Agent {
     /// When [`WaitReason::Grace`] ends if nothing changes: the time of the next poll.
     #[must_use]
     pub fn grace_ends(&self, config: &Config, seen: &Observation) -> Option<Duration> {
-        Some(self.alone? + config.grace + config.turn * seen.preferred)
+        Some(self.could_take_over_since? + config.grace + config.turn * seen.preferred)
     }
 
     /// Delays the next promotion, after a refusal or while another command works on the resource.
     pub fn refused(&mut self, now: Duration, config: &Config) {
-        self.again = now + config.pause;
+        self.retry_at = now + config.pause;
     }
 
     /// Delays the next promotion after DRBD has refused one: by 50 ms at first, doubling up to
     /// [`Config::pause`]. The usual cause is brief: the tiebreaker has not detected the failure yet.
     pub fn promotion_refused(&mut self, now: Duration, config: &Config) {
-        self.backoff = (2 * self.backoff).max(FIRST_RETRY).min(config.pause);
-        self.again = now + self.backoff;
+        self.backoff = (2 * self.backoff).max(FIRST_RETRY_DELAY).min(config.pause);
+        self.retry_at = now + self.backoff;
     }
 
     /// The next time after `now` at which the same observation may give another action.
@@ -230,15 +250,19 @@ impl Agent {
         config: &Config,
         seen: &Observation,
     ) -> Option<Duration> {
-        let gives_up = self.lost.map(|since| since + config.stop / 2);
-        let timers = [self.grace_ends(config, seen), gives_up, Some(self.again)];
+        let step_down_at = self.quorum_lost_since.map(|since| since + config.stop / 2);
+        let timers = [
+            self.grace_ends(config, seen),
+            step_down_at,
+            Some(self.retry_at),
+        ];
         timers.into_iter().flatten().filter(|at| *at > now).min()
     }
 
     /// The deadline for stepping down, at which a watchdog must reset the node.
     #[must_use]
     pub fn until(&self, config: &Config) -> Duration {
-        self.good + config.stop
+        self.last_safe_at + config.stop
     }
 }
 

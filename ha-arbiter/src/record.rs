@@ -1,4 +1,16 @@
 //! The arbiter's record of a resource, and the changes that the rules allow.
+//!
+//! # Invariants
+//!
+//! Every swap expects the revision of the record from which it was derived. A late or concurrent
+//! request therefore fails, where it would otherwise restore an old owner or make a node with old
+//! data current.
+//!
+//! No swap empties `current`, because no node could then prove that it has every acknowledged
+//! write. A node is removed from `current` only by the owner: a former owner that outdated its
+//! successor could resume its own writes, and the replicas would diverge.
+//!
+//! No swap shortens `lease`, because the former owner may still count on the longer time.
 
 use std::time::Duration;
 
@@ -9,15 +21,15 @@ use crate::refused::Refused;
 /// only changed by compare-and-swap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Record {
-    /// Increases with each change of the owner.
+    /// A counter that increases with each change of the owner.
     pub epoch: u64,
     /// The only node that may record the others as outdated.
     pub owner: Node,
     /// The nodes that have every acknowledged write.
     pub current: Nodes,
     /// How long an owner may stay active after its last renewal; a node that takes over waits as
-    /// long. It never decreases by itself, because a node that restarts while it waits must find it
-    /// here.
+    /// long. The agents never decrease it, so that a node that restarts during its wait still finds
+    /// the former owner's lease here.
     pub lease: Duration,
 }
 
@@ -40,7 +52,7 @@ pub struct Lease(pub u64);
 pub struct VersionedRecord {
     /// The record.
     pub record: Record,
-    /// Its revision.
+    /// The revision at which the record was last written.
     pub revision: Revision,
     /// The owner's lease is valid.
     pub held: bool,
@@ -73,31 +85,39 @@ impl Swap {
 }
 
 impl VersionedRecord {
-    fn becomes(&self, record: Record) -> Swap {
+    /// The swap that replaces exactly this revision with `record`.
+    fn swap_to(&self, record: Record) -> Swap {
         Swap {
             expect: self.revision,
             record,
         }
     }
 
-    /// Rule 1: `lost` are no longer current, so that writes may be acknowledged without them.
+    /// Rule 1: removes `lost` from the current nodes, so that writes may be acknowledged without
+    /// them.
     ///
-    /// This writes even if they were not current before: the revision must change, so that no older
+    /// The swap writes even if `lost` were not current: the revision must change, so that no older
     /// request can add them again.
-    pub(crate) fn outdate(&self, me: Node, lost: Nodes) -> Result<Swap, Refused> {
+    pub(crate) fn swap_to_outdate(&self, me: Node, lost: Nodes) -> Result<Swap, Refused> {
         Refused::NotOwner.unless(self.record.owner == me)?;
         let current = self.record.current.but(lost);
         Refused::LastCurrent.unless(current.contains(me))?;
-        Ok(self.becomes(Record {
+        Ok(self.swap_to(Record {
             current,
             ..self.record
         }))
     }
 
-    /// Rule 2: `me` takes over. The others stay current until it is about to write.
-    pub(crate) fn take(&self, me: Node, lease: Duration, in_sync: bool) -> Result<Swap, Refused> {
+    /// Rule 2: makes `me` the owner. The other nodes stay current until `me` is about to write, so
+    /// they can still take over if `me` fails first. `in_sync` is the exception of rule 9.
+    pub(crate) fn swap_to_take_over(
+        &self,
+        me: Node,
+        lease: Duration,
+        in_sync: bool,
+    ) -> Result<Swap, Refused> {
         Refused::NotCurrent.unless(self.record.current.contains(me) || in_sync)?;
-        Ok(self.becomes(Record {
+        Ok(self.swap_to(Record {
             epoch: self.record.epoch + u64::from(self.record.owner != me),
             owner: me,
             current: self.record.current.with(me),
@@ -106,27 +126,28 @@ impl VersionedRecord {
     }
 
     /// The owner takes its lease again: after a restart, or after the lease ended too early.
-    pub(crate) fn again(&self, lease: Duration) -> Swap {
-        self.becomes(Record {
+    pub(crate) fn swap_to_reacquire(&self, lease: Duration) -> Swap {
+        self.swap_to(Record {
             lease: self.record.lease.max(lease),
             ..self.record
         })
     }
 
-    /// Rules 4 and 7: exactly the nodes in `clean` have the owner's writes, which may exclude its own disk. This must
-    /// have been observed after the record was read.
-    pub(crate) fn list(&self, clean: Nodes) -> Result<Swap, Refused> {
+    /// Rules 4 and 7: records exactly the nodes in `clean` as current, which may exclude the owner
+    /// itself. `clean` must have been read from DRBD after the record was read, or it could name a
+    /// node that has missed writes since.
+    pub(crate) fn swap_to_set_current(&self, clean: Nodes) -> Result<Swap, Refused> {
         Refused::LastCurrent.unless(!clean.is_empty())?;
-        Ok(self.becomes(Record {
+        Ok(self.swap_to(Record {
             current: clean,
             ..self.record
         }))
     }
 
     /// Rule 6: the owner has stopped the service, and `to` becomes the owner.
-    pub(crate) fn give(&self, to: Node) -> Result<Swap, Refused> {
+    pub(crate) fn swap_to_hand_over(&self, to: Node) -> Result<Swap, Refused> {
         Refused::TargetNotReady.unless(self.record.current.contains(to))?;
-        Ok(self.becomes(Record {
+        Ok(self.swap_to(Record {
             epoch: self.record.epoch + 1,
             owner: to,
             ..self.record

@@ -4,8 +4,8 @@ use std::fmt;
 
 /// The condition that prevents a node from being active, taking over or changing the record.
 ///
-/// Each is created in one place, by `unless`, so that the model check can skip it and must then
-/// find an error.
+/// The safety checks raise their refusals through `unless`, so that the model check can skip a
+/// check and must then find a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Refused {
@@ -40,10 +40,10 @@ pub enum Refused {
 }
 
 impl Refused {
-    /// Continues if the comparison holds.
+    /// Returns this refusal as an error unless the condition `holds`.
     pub(crate) fn unless(self, holds: bool) -> Result<(), Self> {
         #[cfg(test)]
-        if crate::check::left_out(self) {
+        if crate::check::is_check_skipped(self) {
             return Ok(());
         }
         if holds { Ok(()) } else { Err(self) }
@@ -70,7 +70,7 @@ impl Refused {
         }
     }
 
-    /// Its meaning, as a sentence.
+    /// The meaning of the refusal, as a sentence for people.
     #[must_use]
     pub fn meaning(self) -> &'static str {
         match self {

@@ -1,4 +1,20 @@
-//! The node that the record names as owner.
+//! Chooses the next action of the node that the record names as owner: it keeps the lease, starts
+//! the service, records which nodes are current, and performs switchovers.
+//!
+//! # Invariants
+//!
+//! A new owner is promoted only when every disconnected peer is fenced or has had a whole lease to
+//! stop (rule 3), or has let its client lease end (rule 10). A peer that is merely unreachable may
+//! still answer clients.
+//!
+//! [`Action::Serve`] directly follows a successful swap that leaves no lagging or disconnected peer
+//! current. [`Action::ResumeIo`] directly follows a successful swap that leaves only this node
+//! current. A read would not do, because only a write makes older requests fail that would add a
+//! peer again. A peer that stayed current could take over without the writes that follow.
+//!
+//! A switchover changes the owner only after this node is Secondary, and only to a target that is
+//! both recorded as current and UpToDate in DRBD (rule 6). Otherwise two nodes could be active, or
+//! the target could start with old data.
 
 use std::time::Duration;
 
@@ -9,185 +25,212 @@ use crate::record::{Swap, VersionedRecord};
 use crate::refused::Refused;
 
 impl Agent {
-    /// Whether this node, which is Primary, may continue to answer clients.
-    pub(super) fn may_go_on(&self, now: Duration, has_data: bool) -> Result<(), Refused> {
-        if let Some(seen) = self.seen {
+    /// Checks that this node, which is Primary, may continue to answer clients.
+    pub(super) fn may_stay_primary(&self, now: Duration, has_data: bool) -> Result<(), Refused> {
+        if let Some(seen) = self.last_record {
             Refused::NotOwner.unless(seen.record.owner == self.me)?;
         }
         Refused::NoData.unless(has_data)?;
-        let has_evidence = now + self.setup.stop < self.until() || self.is_confirming(now);
+        let has_evidence = now + self.config.stop < self.until() || self.is_confirming(now);
         Refused::EvidenceOver.unless(has_evidence || self.leaves_network)
     }
 
-    /// Whether the lease outlasts one more request and the renewal after it.
-    pub(super) fn has_time_for_a_step(&self, now: Duration) -> bool {
-        now + 2 * self.setup.patience + self.setup.stop < self.until()
+    /// Whether the lease leaves time for one more request, the renewal after it, and stepping down.
+    pub(super) fn lease_outlasts_extra_request(&self, now: Duration) -> bool {
+        now + 2 * self.config.patience + self.config.stop < self.until()
     }
 
-    /// What the owner does next.
-    pub(super) fn own(
+    /// Chooses the owner's next action, and renews the lease when a renewal is due.
+    pub(super) fn poll_as_owner(
         &mut self,
         now: Duration,
         drbd: &Drbd,
         seen: &VersionedRecord,
-        answered: bool,
+        has_unused_response: bool,
     ) -> Result<Action, Refused> {
         if !drbd.primary
-            && let Err(why) = self.fit(drbd, seen)
+            && let Err(why) = self.check_fit_to_serve(drbd, seen)
         {
-            if self.to.is_none() && self.is_in_sync(drbd, seen) {
-                let swap = seen.take(self.me, self.setup.lease, true)?;
-                return Ok(self.ask(now, Request::Acquire(swap)));
+            if self.switchover_target.is_none() && self.is_in_sync(drbd, seen) {
+                let swap = seen.swap_to_take_over(self.me, self.config.lease, true)?;
+                return Ok(self.start_request(now, Request::Acquire(swap)));
             }
-            // Another node can only take over when the lease has expired.
+            // This node cannot serve, so it stops renewing: a standby can take over only after the
+            // lease has expired.
             self.lease = None;
             // A switchover away from a failed disk still completes.
-            if let Some(to) = self.to.take() {
-                let mut swap = self.switchover(to, drbd, seen)?;
+            if let Some(to) = self.switchover_target.take() {
+                let mut swap = self.switchover_swap(to, drbd, seen)?;
                 swap.record.current = swap.record.current.without(self.me);
-                return Ok(self.ask(now, Request::Release(swap)));
+                return Ok(self.start_request(now, Request::Release(swap)));
             }
-            return if now >= self.due(self.read, self.setup.renew) {
-                Ok(self.ask(now, Request::Observe))
+            return if now >= self.next_due(self.record_read_at, self.config.renew) {
+                Ok(self.start_request(now, Request::Observe))
             } else {
                 Err(why)
             };
         }
         let Some(lease) = self.lease else {
-            return Ok(self.ask(now, Request::Acquire(seen.again(self.setup.lease))));
+            return Ok(self.start_request(
+                now,
+                Request::Acquire(seen.swap_to_reacquire(self.config.lease)),
+            ));
         };
-        if now < self.due(self.confirmed, self.setup.renew) {
-            return self.advance(now, drbd, seen);
+        if now < self.next_due(self.confirmed_renewal_at, self.config.renew) {
+            return self.next_owner_step(now, drbd, seen);
         }
-        // One step fits between two renewals: a request, and the local action that it permits.
-        let step_first = match self.settled {
+        // A renewal is due, but one step may go first: a request, and the local action that its
+        // response permits. Otherwise slow responses would leave time for nothing but renewals.
+        let step_first = match self.just_recorded_current {
             Some(_) => drbd.frozen || !drbd.serving,
-            None => self.has_time_for_a_step(now),
+            None => self.lease_outlasts_extra_request(now),
         };
-        if answered && step_first {
-            let switching = self.to.is_some();
-            let step = self.advance(now, drbd, seen);
-            // The refusal of a switchover is returned only once.
+        if has_unused_response && step_first {
+            let switching = self.switchover_target.is_some();
+            let step = self.next_owner_step(now, drbd, seen);
+            // `next_owner_step` reports a refused switchover only once, so that result must reach
+            // the caller.
             if switching || !matches!(step, Ok(Action::Wait(_)) | Err(_)) {
-                self.postponed = self.asked.is_none();
+                self.renewal_postponed = self.pending_request.is_none();
                 return step;
             }
         }
-        Ok(self.ask(now, Request::Renew(lease)))
+        Ok(self.start_request(now, Request::Renew(lease)))
     }
 
     /// The owner's next step, apart from renewing its lease.
-    fn advance(
+    fn next_owner_step(
         &mut self,
         now: Duration,
         drbd: &Drbd,
         seen: &VersionedRecord,
     ) -> Result<Action, Refused> {
-        if let Some(to) = self.to {
-            return match self.switchover(to, drbd, seen) {
-                // Rule 7 applies for as long as the service is stopping.
+        if let Some(to) = self.switchover_target {
+            return match self.switchover_swap(to, drbd, seen) {
+                // While the service is stopping it still writes, so a failed disk must still be
+                // recorded (rule 7).
                 Ok(_) if drbd.serving && !seen.record.current.is_within(drbd.clean) => {
-                    self.keep(now, drbd, seen)
+                    self.update_current_nodes(now, drbd, seen)
                 }
                 Ok(_) if drbd.primary => Ok(Action::LetGo(Refused::NotOwner)),
-                Ok(swap) => Ok(self.ask(now, Request::Release(swap))),
+                Ok(swap) => Ok(self.start_request(now, Request::Release(swap))),
                 Err(why) => {
-                    self.to = None;
+                    self.switchover_target = None;
                     Err(why)
                 }
             };
         }
         match drbd {
-            Drbd { frozen: true, .. } => self.thaw(now, drbd, seen),
-            Drbd { serving: true, .. } => self.keep(now, drbd, seen),
-            _ => self.begin(now, drbd, seen),
+            Drbd { frozen: true, .. } => self.resume_suspended_io(now, drbd, seen),
+            Drbd { serving: true, .. } => self.update_current_nodes(now, drbd, seen),
+            _ => self.prepare_to_serve(now, drbd, seen),
         }
     }
 
     /// The change that makes `to` the owner, if rule 6 allows it.
-    fn switchover(&self, to: Node, drbd: &Drbd, seen: &VersionedRecord) -> Result<Swap, Refused> {
-        let swap = seen.give(to)?;
+    fn switchover_swap(
+        &self,
+        to: Node,
+        drbd: &Drbd,
+        seen: &VersionedRecord,
+    ) -> Result<Swap, Refused> {
+        let swap = seen.swap_to_hand_over(to)?;
         Refused::TargetNotReady.unless(to != self.me && drbd.clean.contains(to))?;
         Refused::WritesWait.unless(!drbd.frozen)?;
         Ok(swap)
     }
 
-    /// Whether this node has everything that it needs to serve.
-    fn fit(&self, drbd: &Drbd, seen: &VersionedRecord) -> Result<(), Refused> {
+    /// Checks that this node is recorded as current and that its disk is UpToDate.
+    fn check_fit_to_serve(&self, drbd: &Drbd, seen: &VersionedRecord) -> Result<(), Refused> {
         Refused::NotCurrent.unless(seen.record.current.contains(self.me))?;
         Refused::DiskNotUpToDate.unless(drbd.clean.contains(self.me))
     }
 
-    /// Resumes writes that wait because DRBD's handler got no answer about a lost node.
-    fn thaw(
+    /// Resumes I/O that is still suspended because the fence-peer handler could not record a lost
+    /// peer. The first call records all peers as outdated, and the call after the response resumes.
+    fn resume_suspended_io(
         &mut self,
         now: Duration,
         drbd: &Drbd,
         seen: &VersionedRecord,
     ) -> Result<Action, Refused> {
-        if self.settled.take() == Some(Nodes::only(self.me)) {
+        if self.just_recorded_current.take() == Some(Nodes::only(self.me)) {
             return Ok(Action::ResumeIo);
         }
-        // resume-io resumes all writes, also those for a node that is lost only now: so no node but
-        // this one may be current at that time. Connected nodes are added again at once.
-        let swap = seen.outdate(self.me, self.setup.nodes.without(self.me))?;
+        // resume-io resumes all writes, including those that wait for a peer that is lost just
+        // before it. So only this node may be current at that time. `update_current_nodes` then
+        // adds the connected peers again.
+        let swap = seen.swap_to_outdate(self.me, self.config.nodes.without(self.me))?;
         Refused::DiskNotUpToDate.unless(drbd.clean.contains(self.me))?;
-        Ok(self.ask(now, Request::MarkOutdated(swap)))
+        Ok(self.start_request(now, Request::MarkOutdated(swap)))
     }
 
-    /// The owner serves: the record must say who is current.
-    fn keep(
+    /// While the service runs, keeps the record's current nodes equal to the nodes that DRBD shows
+    /// as UpToDate (rules 4 and 7).
+    fn update_current_nodes(
         &mut self,
         now: Duration,
         drbd: &Drbd,
         seen: &VersionedRecord,
     ) -> Result<Action, Refused> {
-        self.settled = None;
+        self.just_recorded_current = None;
         let current = seen.record.current;
-        // DRBD continues without a failed disk, or a node that has left in order, and does not ask.
+        // DRBD continues without a failed disk, or a node that has shut down cleanly, and does not
+        // call the fence-peer handler. So the agent must record those changes.
         if drbd.clean != current {
-            let swap = seen.list(drbd.clean)?;
+            let swap = seen.swap_to_set_current(drbd.clean)?;
             let request = if drbd.clean.is_within(current) {
                 Request::MarkOutdated(swap)
             } else {
                 Request::MarkCurrent(swap)
             };
-            return Ok(self.ask(now, request));
+            return Ok(self.start_request(now, request));
         }
-        // DRBD's handler changes the record as well.
-        if now >= self.due(self.read, self.setup.renew) {
-            return Ok(self.ask(now, Request::Observe));
+        // The fence-peer handler changes the record too, so the agent's copy can be out of date.
+        if now >= self.next_due(self.record_read_at, self.config.renew) {
+            return Ok(self.start_request(now, Request::Observe));
         }
         Ok(Action::Wait(None))
     }
 
-    /// The owner does not serve yet.
-    fn begin(
+    /// Takes an owner that is not serving yet through its steps: wait for the former owner,
+    /// promote, record the lagging peers as outdated, and start the service.
+    fn prepare_to_serve(
         &mut self,
         now: Duration,
         drbd: &Drbd,
         seen: &VersionedRecord,
     ) -> Result<Action, Refused> {
         Refused::PeerPrimary.unless(drbd.primaries.is_empty())?;
-        // A connected Secondary does not serve. The others do not when their lease has expired, or
-        // when they are off.
-        let others = self.setup.nodes.without(self.me);
+        // A connected Secondary cannot be serving. A disconnected peer may be, until its lease has
+        // expired or it is fenced.
+        let others = self.config.nodes.without(self.me);
         let lost = others.but(drbd.connected);
-        let waited = now >= self.alone_since + seen.record.lease || self.is_peer_silent(now, drbd);
-        Refused::MaySpeak.unless(lost.but(self.off).is_empty() || waited)?;
-        Refused::EvidenceOver.unless(now + self.setup.stop < self.until())?;
+        let peer_leases_ended =
+            now >= self.takeover_wait_from + seen.record.lease || self.is_peer_silent(now, drbd);
+        Refused::MaySpeak.unless(lost.but(self.fenced_nodes).is_empty() || peer_leases_ended)?;
+        Refused::EvidenceOver.unless(now + self.config.stop < self.until())?;
         if !drbd.primary {
-            self.settled = None;
+            self.just_recorded_current = None;
             return Ok(Action::Promote);
         }
-        // Now no connected node can become Primary, so the record is read again: is this node still
-        // the owner? DRBD also does not ask about a node that it considers outdated, which may have
-        // become current with another owner since; nor about one that is connected and catches up.
+        // This node is Primary, so no connected peer can become Primary any more. One more swap now
+        // confirms that this node is still the owner, and outdates the peers that lack its data.
+        // The fence-peer handler does not cover them all: DRBD does not call it for a connected
+        // peer that is resyncing, nor for a peer that it considers Outdated, which may since have
+        // become current under another owner.
         let behind = others.but(drbd.clean);
-        let settled = |current: Nodes| current.among(behind).is_empty();
-        if self.settled.take().is_some_and(settled) {
+        let excludes_behind = |current: Nodes| current.among(behind).is_empty();
+        if self
+            .just_recorded_current
+            .take()
+            .is_some_and(excludes_behind)
+        {
             return Ok(Action::Serve);
         }
-        Ok(self.ask(now, Request::MarkOutdated(seen.outdate(self.me, behind)?)))
+        Ok(self.start_request(
+            now,
+            Request::MarkOutdated(seen.swap_to_outdate(self.me, behind)?),
+        ))
     }
 }

@@ -1,4 +1,14 @@
-//! A node that is not the recorded owner.
+//! Chooses the next action of a node that is not the recorded owner: it reads the record
+//! periodically, and takes over when rule 2 allows it.
+//!
+//! # Invariants
+//!
+//! A standby takes over only if its disk is UpToDate, and it is either recorded as current or in
+//! sync with a current node (rule 9). DRBD's disk state alone proves nothing: a disconnected disk
+//! stays UpToDate while the owner acknowledges writes without it, and a takeover would lose them.
+//!
+//! Taking over the record does not permit serving. The engine may expire a lease early, so the new
+//! owner still waits for the former owner, in the module `owner`.
 
 use std::time::Duration;
 
@@ -8,38 +18,42 @@ use crate::record::{Swap, VersionedRecord};
 use crate::refused::Refused;
 
 impl Agent {
-    /// What a standby does next.
-    pub(super) fn stand_by(
+    /// Takes over if that is allowed, and otherwise reads the record when a read is due.
+    pub(super) fn poll_as_standby(
         &mut self,
         now: Duration,
         drbd: &Drbd,
         seen: &VersionedRecord,
-        answered: bool,
+        has_unused_response: bool,
     ) -> Result<Action, Refused> {
-        let read_due = now >= self.due(self.read, self.standby_interval());
-        match self.takeover(now, drbd, seen) {
-            Ok(swap) if answered || !read_due => Ok(self.ask(now, Request::Acquire(swap))),
+        let read_due = now >= self.next_due(self.record_read_at, self.standby_read_interval());
+        match self.takeover_swap(now, drbd, seen) {
+            Ok(swap) if has_unused_response || !read_due => {
+                Ok(self.start_request(now, Request::Acquire(swap)))
+            }
             Err(why) if !read_due => Err(why),
-            _ => Ok(self.ask(now, Request::Observe)),
+            _ => Ok(self.start_request(now, Request::Observe)),
         }
     }
 
-    /// How often a standby reads the record. While it sees no Primary, the record may soon name it.
-    pub(super) fn standby_interval(&self) -> Duration {
-        if self.saw_primary {
-            self.setup.renew
+    /// How often a standby reads the record. It reads more often while it sees no Primary, because
+    /// a switchover may be about to name it as owner.
+    pub(super) fn standby_read_interval(&self) -> Duration {
+        if self.saw_primary_peer {
+            self.config.renew
         } else {
-            self.setup.renew / 4
+            self.config.renew / 4
         }
     }
 
     /// Rule 9: whether DRBD shows that this node has every acknowledged write, whatever the record says.
     ///
-    /// No node is Primary, so none can write before it has changed the record.
+    /// This requires that all nodes are connected and none is Primary. No node can then write
+    /// without first changing the record, which would make this node's swap fail.
     pub(super) fn is_in_sync(&self, drbd: &Drbd, seen: &VersionedRecord) -> bool {
-        let sees_all = self.setup.nodes.without(self.me).is_within(drbd.connected);
+        let sees_all = self.config.nodes.without(self.me).is_within(drbd.connected);
         #[cfg(test)]
-        let sees_all = sees_all || crate::check::broken(crate::check::Broken::InSyncWithOnePeer);
+        let sees_all = sees_all || crate::check::is_broken(crate::check::Broken::InSyncWithOnePeer);
         sees_all
             && drbd.primaries.is_empty()
             && drbd.clean.contains(self.me)
@@ -47,29 +61,31 @@ impl Agent {
     }
 
     /// The change that makes this node the owner, if rule 2 allows it.
-    fn takeover(
+    fn takeover_swap(
         &self,
         now: Duration,
         drbd: &Drbd,
         seen: &VersionedRecord,
     ) -> Result<Swap, Refused> {
-        let swap = seen.take(self.me, self.setup.lease, self.is_in_sync(drbd, seen))?;
+        let swap =
+            seen.swap_to_take_over(self.me, self.config.lease, self.is_in_sync(drbd, seen))?;
         Refused::DiskNotUpToDate.unless(drbd.clean.contains(self.me))?;
         Refused::PeerPrimary.unless(drbd.primaries.is_empty())?;
-        if !self.off.contains(seen.record.owner) && !self.is_peer_silent(now, drbd) {
+        if !self.fenced_nodes.contains(seen.record.owner) && !self.is_peer_silent(now, drbd) {
             Refused::LeaseHeld.unless(!seen.held)?;
-            // An owner that is connected lives, and may be about to serve: after a switchover it
-            // has only just been named. One that is not current cannot.
-            let lives = drbd
+            // A connected owner is alive and may be about to serve, for example just after a
+            // switchover has named it. It gets a whole lease more to do so, unless it is not
+            // current and so cannot serve.
+            let owner_is_alive = drbd
                 .connected
                 .among(seen.record.current)
                 .contains(seen.record.owner);
-            let more = if lives {
-                self.setup.lease
+            let extra_wait = if owner_is_alive {
+                self.config.lease
             } else {
                 Duration::ZERO
             };
-            Refused::Grace.unless(now >= self.vacant + self.setup.grace + more)?;
+            Refused::Grace.unless(now >= self.vacant_since + self.config.grace + extra_wait)?;
         }
         Ok(swap)
     }

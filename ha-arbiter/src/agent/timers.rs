@@ -1,4 +1,4 @@
-//! When an [`Agent`] has to be polled.
+//! Computes when an [`Agent`] must be polled next, and when its periodic requests are due.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ impl Agent {
     /// node coincide and can be batched.
     #[must_use]
     pub fn aligned(mut self) -> Self {
-        self.aligned = true;
+        self.aligns_requests = true;
         self
     }
 
@@ -18,34 +18,34 @@ impl Agent {
     /// an action ends before. It is at most [`Config::renew`](crate::Config::renew) away.
     #[must_use]
     pub fn next_poll(&self, now: Duration) -> Duration {
-        if self.postponed {
+        if self.renewal_postponed {
             return now;
         }
-        let config = &self.setup;
-        let mut next = self.due(now, config.renew);
+        let config = &self.config;
+        let mut next = self.next_due(now, config.renew);
         let mut consider = |at: Duration| {
             if at > now {
                 next = next.min(at);
             }
         };
         consider(self.until().saturating_sub(config.stop));
-        consider(self.confirm_by);
+        consider(self.confirm_deadline);
         consider(self.peer_silent_at().unwrap_or_default());
-        consider(self.due(self.read, config.renew));
-        if self.answered {
-            consider(self.answered_at + config.renew / 2);
+        consider(self.next_due(self.record_read_at, config.renew));
+        if self.has_unused_response {
+            consider(self.last_response_at + config.renew / 2);
         }
-        match (self.asked, self.seen) {
-            (Some(asked), _) => consider(asked.sent + config.patience),
+        match (self.pending_request, self.last_record) {
+            (Some(pending_request), _) => consider(pending_request.sent_at + config.patience),
             (None, Some(seen)) if seen.record.owner == self.me => {
-                consider(self.due(self.confirmed, config.renew));
-                consider(self.alone_since + seen.record.lease);
+                consider(self.next_due(self.confirmed_renewal_at, config.renew));
+                consider(self.takeover_wait_from + seen.record.lease);
             }
             (None, Some(seen)) => {
-                consider(self.due(self.read, self.standby_interval()));
+                consider(self.next_due(self.record_read_at, self.standby_read_interval()));
                 if !seen.held {
-                    consider(self.vacant + config.grace);
-                    consider(self.vacant + config.grace + config.lease);
+                    consider(self.vacant_since + config.grace);
+                    consider(self.vacant_since + config.grace + config.lease);
                 }
             }
             (None, None) => {}
@@ -53,9 +53,9 @@ impl Agent {
         next
     }
 
-    /// When a periodic request is due that was `last` made at that time.
-    pub(super) fn due(&self, last: Duration, interval: Duration) -> Duration {
-        if self.aligned {
+    /// When a periodic request is due again, given that it was made at `last`.
+    pub(super) fn next_due(&self, last: Duration, interval: Duration) -> Duration {
+        if self.aligns_requests {
             next_multiple(last, interval)
         } else {
             last + interval

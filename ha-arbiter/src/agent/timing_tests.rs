@@ -1,4 +1,5 @@
-//! Liveness when responses and readings take time. The agent is polled only when it asks to be.
+//! Tests that the agent makes progress when the engine's responses and the reads of DRBD's state
+//! are slow. The agent is polled only at the times that it requests.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -11,27 +12,28 @@ const BOTH: Nodes = Nodes::only(ME).with(PEER);
 const LEASE: Duration = Duration::from_secs(20);
 const START: Duration = Duration::from_secs(100);
 
-struct Run {
+/// One agent with an in-memory engine, a fixed DRBD state and a simulated clock.
+struct Simulation {
     agent: Agent,
     engine: Memory,
     drbd: Drbd,
     now: Duration,
     response_time: Duration,
-    reading_time: Duration,
+    drbd_read_time: Duration,
 }
 
-impl Run {
+impl Simulation {
     /// The peer is disconnected, and the lease of `owner` has expired.
     fn new(owner: Node) -> Self {
         let config = Config {
             lease: LEASE,
             patience: Duration::from_secs(3),
-            ..tests::setup()
+            ..tests::test_config()
         };
         let mut engine = Memory::new();
         engine.acquire(&Swap::first(owner, BOTH, LEASE)).unwrap();
         engine.expire();
-        Run {
+        Simulation {
             agent: Agent::new(ME, Arc::new(config), Duration::ZERO),
             engine,
             drbd: Drbd {
@@ -40,12 +42,12 @@ impl Run {
             },
             now: START,
             response_time: Duration::ZERO,
-            reading_time: Duration::ZERO,
+            drbd_read_time: Duration::ZERO,
         }
     }
 
-    fn active(owner: Node) -> Self {
-        let mut run = Run::new(owner);
+    fn already_serving(owner: Node) -> Self {
+        let mut run = Simulation::new(owner);
         (run.drbd.primary, run.drbd.serving) = (true, true);
         run.agent.confirm_first(START);
         run
@@ -55,14 +57,14 @@ impl Run {
         self.next_action_by(Agent::poll)
     }
 
-    /// The next local action within two leases.
+    /// Polls until the agent returns an action for the node itself. Gives up after two leases.
     fn next_action_by(
         &mut self,
         poll: fn(&mut Agent, Duration, &Drbd) -> Action,
     ) -> Option<Action> {
         let end = self.now + 2 * LEASE;
         while self.now < end {
-            self.now += self.reading_time;
+            self.now += self.drbd_read_time;
             match poll(&mut self.agent, self.now, &self.drbd) {
                 Action::Ask(ticket, request) if self.response_time < LEASE => {
                     self.now += self.response_time;
@@ -85,10 +87,10 @@ fn slow_responses_starve_nothing() {
     for response in (0..3000).step_by(110) {
         for (reading, aligned) in [(0, false), (0, true), (600, false), (600, true)] {
             let case = format!("responses {response} ms, readings {reading} ms, aligned {aligned}");
-            let mut run = Run::new(PEER);
-            run.agent.aligned = aligned;
+            let mut run = Simulation::new(PEER);
+            run.agent.aligns_requests = aligned;
             run.response_time = Duration::from_millis(response);
-            run.reading_time = Duration::from_millis(reading);
+            run.drbd_read_time = Duration::from_millis(reading);
             assert_eq!(run.next_action(), Some(Action::Promote), "{case}");
             run.drbd.primary = true;
             assert_eq!(run.next_action(), Some(Action::Serve), "{case}");
@@ -106,10 +108,10 @@ fn slow_responses_starve_nothing() {
 
 #[test]
 fn a_takeover_waits_no_longer_than_the_rules_require() {
-    let mut run = Run::new(PEER);
-    run.agent.aligned = true;
+    let mut run = Simulation::new(PEER);
+    run.agent.aligns_requests = true;
     run.now += Duration::from_millis(123);
-    let earliest = run.now + run.agent.setup.grace + LEASE;
+    let earliest = run.now + run.agent.config.grace + LEASE;
     assert_eq!(
         (run.next_action(), run.now),
         (Some(Action::Promote), earliest)
@@ -118,23 +120,23 @@ fn a_takeover_waits_no_longer_than_the_rules_require() {
 
 #[test]
 fn a_late_agent_asks_before_it_steps_down() {
-    assert_eq!(Run::active(ME).next_action(), None);
+    assert_eq!(Simulation::already_serving(ME).next_action(), None);
     assert_eq!(
-        Run::active(PEER).next_action(),
+        Simulation::already_serving(PEER).next_action(),
         Some(Action::LetGo(Refused::NotOwner))
     );
-    let mut isolated = Run::active(ME);
+    let mut isolated = Simulation::already_serving(ME);
     isolated.response_time = LEASE;
     assert_eq!(
         isolated.next_action(),
         Some(Action::LetGo(Refused::EvidenceOver))
     );
-    assert_eq!(isolated.now, START + 2 * isolated.agent.setup.patience);
+    assert_eq!(isolated.now, START + 2 * isolated.agent.config.patience);
 }
 
 #[test]
 fn the_lease_is_kept_without_readings() {
-    let mut run = Run::active(ME);
+    let mut run = Simulation::already_serving(ME);
     run.response_time = Duration::from_millis(2500);
     assert_eq!(
         run.next_action_by(|agent, now, _| agent.poll_without_drbd(now, true)),
@@ -145,7 +147,7 @@ fn the_lease_is_kept_without_readings() {
 
 #[test]
 fn a_node_without_a_disk_switches_over() {
-    let mut run = Run::active(ME);
+    let mut run = Simulation::already_serving(ME);
     (run.drbd.connected, run.drbd.clean) = (Nodes::only(PEER), Nodes::only(PEER));
     run.agent.hand_over(PEER);
     assert_eq!(run.next_action(), Some(Action::LetGo(Refused::NotOwner)));

@@ -1,4 +1,4 @@
-//! The search: visits every state once, in the order of the distance from the start.
+//! The breadth-first searches of the model check, which visit every state once.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasherDefault, Hash, Hasher};
@@ -11,16 +11,16 @@ pub(crate) struct SearchResult {
     pub(crate) states: usize,
     /// The maximum number of events between the start and a state.
     pub(crate) depth: u32,
-    /// The violated property, and the shortest way to it.
-    pub(crate) wrong: Option<(&'static str, Vec<Event>)>,
+    /// The violated property, and the shortest sequence of events that violates it.
+    pub(crate) violation: Option<(&'static str, Vec<Event>)>,
 }
 
 /// Hashes whole words. States are identified by 64 bits: among ten million, two are confused with a probability of 3 in
 /// a million.
 #[derive(Default)]
-struct Mixer(u64);
+struct StateHasher(u64);
 
-impl Hasher for Mixer {
+impl Hasher for StateHasher {
     fn write(&mut self, bytes: &[u8]) {
         for chunk in bytes.chunks(8) {
             let mut word = [0; 8];
@@ -56,11 +56,11 @@ impl Hasher for Mixer {
     }
 }
 
-/// For keys that are already hashed.
+/// Passes a `u64` through unchanged, for keys that are already state hashes.
 #[derive(Default)]
-struct AsIs(u64);
+struct IdentityHasher(u64);
 
-impl Hasher for AsIs {
+impl Hasher for IdentityHasher {
     fn write(&mut self, _: &[u8]) {
         unreachable!("only numbers are kept");
     }
@@ -74,78 +74,85 @@ impl Hasher for AsIs {
     }
 }
 
-fn name<const N: usize>(world: &World<N>) -> u64 {
-    let mut mixer = Mixer::default();
-    world.hash(&mut mixer);
-    mixer.finish()
+fn state_hash<const N: usize>(world: &World<N>) -> u64 {
+    let mut hasher = StateHasher::default();
+    world.hash(&mut hasher);
+    hasher.finish()
 }
 
 /// The known states, by their hashes.
-type Known = HashSet<u64, BuildHasherDefault<AsIs>>;
+type VisitedStates = HashSet<u64, BuildHasherDefault<IdentityHasher>>;
 
-/// How a state was reached: its predecessor, and its number among the successors of that one.
-type Step = (u32, u16);
+/// How a state was first reached: the index of its predecessor, and its position among that
+/// predecessor's successors.
+type Origin = (u32, u16);
 
 /// Searches for a forbidden state.
-pub(crate) fn safe<const N: usize>(bounds: &Bounds) -> SearchResult {
+pub(crate) fn check_safety<const N: usize>(bounds: &Bounds) -> SearchResult {
     let start = World::<N>::start(bounds);
-    let mut known = Known::default();
-    known.insert(name(&start));
-    let mut from: Vec<Step> = vec![(0, 0)];
+    let mut visited = VisitedStates::default();
+    visited.insert(state_hash(&start));
+    let mut origins: Vec<Origin> = vec![(0, 0)];
     let mut queue = VecDeque::from([(0, 0, start)]);
     let mut depth = 0;
-    while let Some((at, far, world)) = queue.pop_front() {
-        depth = far;
-        if far == bounds.events {
+    while let Some((at, distance, world)) = queue.pop_front() {
+        depth = distance;
+        if distance == bounds.max_events {
             break;
         }
-        let (mut nth, mut wrong) = (0, None);
-        world.next(bounds, |_, next| {
-            if wrong.is_none() && known.insert(name(&next)) {
-                wrong = next.wrong(bounds);
-                queue.push_back((from.len() as u32, far + 1, next));
-                from.push((at, nth));
+        let (mut nth, mut violation) = (0, None);
+        world.for_each_successor(bounds, |_, next| {
+            if violation.is_none() && visited.insert(state_hash(&next)) {
+                violation = next.violation(bounds);
+                queue.push_back((origins.len() as u32, distance + 1, next));
+                origins.push((at, nth));
             }
             nth += 1;
         });
-        if let Some(wrong) = wrong {
-            let (events, _) = way::<N>(bounds, &from, from.len() - 1);
+        if let Some(violation) = violation {
+            let (events, _) = path_from_start::<N>(bounds, &origins, origins.len() - 1);
             return SearchResult {
-                states: from.len(),
+                states: origins.len(),
                 depth: depth + 1,
-                wrong: Some((wrong, events)),
+                violation: Some((violation, events)),
             };
         }
     }
     SearchResult {
-        states: from.len(),
+        states: origins.len(),
         depth,
-        wrong: None,
+        violation: None,
     }
 }
 
-/// The events on the way to a state, and the state.
-fn way<const N: usize>(bounds: &Bounds, from: &[Step], to: usize) -> (Vec<Event>, World<N>) {
-    follow(bounds, World::start(bounds), from, to, 0)
+/// Returns the events that lead from the initial state to the state with index `to`, and that
+/// state.
+fn path_from_start<const N: usize>(
+    bounds: &Bounds,
+    origins: &[Origin],
+    to: usize,
+) -> (Vec<Event>, World<N>) {
+    replay_path(bounds, World::start(bounds), origins, to, 0)
 }
 
-/// The same from the state `start`, which is the `first`.
-fn follow<const N: usize>(
+/// Replays the events from `start`, whose index is `start_index`, to the state with index `to`.
+/// Returns the events and the final state.
+fn replay_path<const N: usize>(
     bounds: &Bounds,
     start: World<N>,
-    from: &[Step],
+    origins: &[Origin],
     to: usize,
-    first: usize,
+    start_index: usize,
 ) -> (Vec<Event>, World<N>) {
     let (mut steps, mut at) = (Vec::new(), to);
-    while at != first {
-        steps.push(from[at].1);
-        at = from[at].0 as usize;
+    while at != start_index {
+        steps.push(origins[at].1);
+        at = origins[at].0 as usize;
     }
     let (mut world, mut events) = (start, Vec::new());
     for step in steps.into_iter().rev() {
         let (mut nth, mut taken) = (0, None);
-        world.next(bounds, |event, next| {
+        world.for_each_successor(bounds, |event, next| {
             if nth == step {
                 taken = Some((event, next));
             }
@@ -158,127 +165,129 @@ fn follow<const N: usize>(
     (events, world)
 }
 
-/// Searches for a state from which no node can start to serve, although enough has returned and there are no more
-/// faults.
+/// Searches for a state from which no node can start to serve, although enough nodes have returned
+/// and there are no more faults.
 ///
-/// "Serves in the end" means that a node can serve from every later state, if each step that stays possible is taken at
-/// some time.
-pub(crate) fn live<const N: usize>(bounds: &Bounds) -> SearchResult {
+/// Recovery requires that a serving state stays reachable from every later state. A node then
+/// serves eventually, provided that each step that stays possible is taken at some time.
+pub(crate) fn check_recovery<const N: usize>(bounds: &Bounds) -> SearchResult {
     let start = World::<N>::start(bounds);
-    let mut known = Known::default();
-    known.insert(name(&start));
-    let mut from: Vec<Step> = vec![(0, 0)];
+    let mut visited = VisitedStates::default();
+    visited.insert(state_hash(&start));
+    let mut origins: Vec<Origin> = vec![(0, 0)];
     let mut queue = VecDeque::from([(0, 0, start)]);
-    let mut calm = Calm::default();
+    let mut recovery = RecoveryGraph::default();
     let mut depth = 0;
-    while let Some((at, far, world)) = queue.pop_front() {
-        depth = far;
-        if far == bounds.events {
+    while let Some((at, distance, world)) = queue.pop_front() {
+        depth = distance;
+        if distance == bounds.max_events {
             break;
         }
         let mut nth = 0;
-        world.healed(bounds, |healed| {
-            calm.enter(HEALED | at, nth, healed);
+        world.for_each_healed_world(bounds, |healed| {
+            recovery.add_state(FIRST_SEARCH_FLAG | at, nth, healed);
             nth += 1;
         });
-        calm.go_on(bounds);
+        recovery.expand_queued_states(bounds);
         let mut nth = 0;
-        world.next(bounds, |_, next| {
-            if known.insert(name(&next)) {
-                queue.push_back((from.len() as u32, far + 1, next));
-                from.push((at, nth));
+        world.for_each_successor(bounds, |_, next| {
+            if visited.insert(state_hash(&next)) {
+                queue.push_back((origins.len() as u32, distance + 1, next));
+                origins.push((at, nth));
             }
             nth += 1;
         });
     }
-    let wrong = calm.stuck().map(|stuck| {
-        let mut first = stuck;
-        while calm.from[first].0 & HEALED == 0 {
-            first = calm.from[first].0 as usize;
+    let violation = recovery.find_stuck_state().map(|stuck| {
+        let mut first_index = stuck;
+        while recovery.origins[first_index].0 & FIRST_SEARCH_FLAG == 0 {
+            first_index = recovery.origins[first_index].0 as usize;
         }
-        let (at, nth) = calm.from[first];
-        let (mut events, broken) = way::<N>(bounds, &from, (at & !HEALED) as usize);
+        let (at, nth) = recovery.origins[first_index];
+        let (mut events, faulty_world) =
+            path_from_start::<N>(bounds, &origins, (at & !FIRST_SEARCH_FLAG) as usize);
         let mut healed = Vec::new();
-        broken.healed(bounds, |world| healed.push(world));
+        faulty_world.for_each_healed_world(bounds, |world| healed.push(world));
         events.push(("enough is back", nth as u8, 0));
         let start = healed.swap_remove(usize::from(nth));
-        let (then, _) = follow(bounds, start, &calm.from, stuck, first);
+        let (then, _) = replay_path(bounds, start, &recovery.origins, stuck, first_index);
         events.extend(then);
         ("nobody gets to serve again", events)
     });
     SearchResult {
-        states: known.len() + calm.from.len(),
+        states: visited.len() + recovery.origins.len(),
         depth,
-        wrong,
+        violation,
     }
 }
 
-/// Marks a state of the first search in the second one.
-const HEALED: u32 = 1 << 31;
+/// Set in a predecessor index of the recovery graph if the index refers to a state of the first
+/// search, which includes faults.
+const FIRST_SEARCH_FLAG: u32 = 1 << 31;
 
-/// The worlds without further faults.
-struct Calm<const N: usize> {
-    numbers: HashMap<u64, u32, BuildHasherDefault<AsIs>>,
-    from: Vec<Step>,
-    /// The steps, as pairs of states.
-    steps: Vec<(u32, u32)>,
-    serves: Vec<bool>,
+/// The graph of the states that can be reached once faults have stopped.
+struct RecoveryGraph<const N: usize> {
+    index_by_hash: HashMap<u64, u32, BuildHasherDefault<IdentityHasher>>,
+    origins: Vec<Origin>,
+    /// The transitions, as pairs of state indexes.
+    edges: Vec<(u32, u32)>,
+    state_serves: Vec<bool>,
     queue: VecDeque<(u32, World<N>)>,
 }
 
-impl<const N: usize> Default for Calm<N> {
+impl<const N: usize> Default for RecoveryGraph<N> {
     fn default() -> Self {
-        Calm {
-            numbers: HashMap::default(),
-            from: Vec::new(),
-            steps: Vec::new(),
-            serves: Vec::new(),
+        RecoveryGraph {
+            index_by_hash: HashMap::default(),
+            origins: Vec::new(),
+            edges: Vec::new(),
+            state_serves: Vec::new(),
             queue: VecDeque::new(),
         }
     }
 }
 
-impl<const N: usize> Calm<N> {
-    fn enter(&mut self, from: u32, nth: u16, world: World<N>) {
-        let next = self.from.len() as u32;
-        let number = *self.numbers.entry(name(&world)).or_insert(next);
-        if from & HEALED == 0 {
-            self.steps.push((from, number));
+impl<const N: usize> RecoveryGraph<N> {
+    fn add_state(&mut self, from: u32, nth: u16, world: World<N>) {
+        let next = self.origins.len() as u32;
+        let number = *self.index_by_hash.entry(state_hash(&world)).or_insert(next);
+        if from & FIRST_SEARCH_FLAG == 0 {
+            self.edges.push((from, number));
         }
         if number == next {
-            self.from.push((from, nth));
-            self.serves.push(world.serves());
+            self.origins.push((from, nth));
+            self.state_serves.push(world.serves());
             self.queue.push_back((number, world));
         }
     }
 
-    fn go_on(&mut self, bounds: &Bounds) {
+    fn expand_queued_states(&mut self, bounds: &Bounds) {
         while let Some((at, world)) = self.queue.pop_front() {
             let mut nth = 0;
-            world.next(bounds, |_, next| {
-                self.enter(at, nth, next);
+            world.for_each_successor(bounds, |_, next| {
+                self.add_state(at, nth, next);
                 nth += 1;
             });
         }
     }
 
-    /// A state from which no serving state can be reached.
-    fn stuck(&self) -> Option<usize> {
-        let mut before = vec![Vec::new(); self.from.len()];
-        for &(from, to) in &self.steps {
-            before[to as usize].push(from);
+    /// Returns the index of a state from which no serving state can be reached, if there is one.
+    fn find_stuck_state(&self) -> Option<usize> {
+        let mut predecessors = vec![Vec::new(); self.origins.len()];
+        for &(from, to) in &self.edges {
+            predecessors[to as usize].push(from);
         }
-        let mut can = self.serves.clone();
-        let mut queue: Vec<u32> = (0..can.len() as u32)
-            .filter(|&at| can[at as usize])
+        let mut can_recover = self.state_serves.clone();
+        let mut queue: Vec<u32> = (0..can_recover.len() as u32)
+            .filter(|&at| can_recover[at as usize])
             .collect();
         while let Some(at) = queue.pop() {
-            for &from in &before[at as usize] {
-                if !std::mem::replace(&mut can[from as usize], true) {
+            for &from in &predecessors[at as usize] {
+                if !std::mem::replace(&mut can_recover[from as usize], true) {
                     queue.push(from);
                 }
             }
         }
-        can.iter().position(|can| !can)
+        can_recover.iter().position(|can_recover| !can_recover)
     }
 }

@@ -1,47 +1,46 @@
 #![allow(clippy::panic, reason = "tests")]
 
 use super::Broken::{self, *};
-use super::explore::{SearchResult, live, safe};
+use super::explore::{SearchResult, check_recovery, check_safety};
 use super::with_broken;
-use super::world::{ANY_NUMBER, Bounds};
+use super::world::{Bounds, UNLIMITED_FAULTS};
 use crate::refused::Refused;
 
-/// Any clocks, and no faults.
-const ANY: Bounds = Bounds {
-    faults: 0,
-    events: u32::MAX,
-    clocks: false,
-    connected: false,
-    disks: false,
-    moves: false,
+/// The bounds with arbitrary clocks and no faults, from which the other bounds are derived.
+const ANY_CLOCKS: Bounds = Bounds {
+    max_faults: 0,
+    max_events: u32::MAX,
+    bounded_clocks: false,
+    connection_renews: false,
+    disks_fail: false,
+    switchovers: false,
     fencing: false,
-    ends: false,
-    alarms: false,
+    spontaneous_demotions: false,
+    false_alarms: false,
     delays: false,
-    client_lease: 0,
-    leaves: false,
-    released: None,
+    client_lease_nodes: 0,
+    clean_shutdowns: false,
+    old_release_node: None,
 };
 /// Clocks differ by no more than the margin.
 const TIMED: Bounds = Bounds {
-    clocks: true,
-    ..ANY
+    bounded_clocks: true,
+    ..ANY_CLOCKS
 };
 /// Both nodes keep a client lease.
 const CLIENT_LEASES: Bounds = Bounds {
-    connected: true,
-    client_lease: 0b11,
+    connection_renews: true,
+    client_lease_nodes: 0b11,
     ..TIMED
 };
 
 const README: &str = include_str!("../../README.md");
 
-/// Checks that nothing is wrong, and that the README has the right number of
-/// states.
-fn holds(what: &str, seen: &SearchResult) {
+/// Asserts that the search found no violation, and that the README has the right number of states.
+fn assert_no_violation(what: &str, seen: &SearchResult) {
     let row = format!("| {what} | {} | {} |", seen.states, seen.depth);
     eprintln!("{row}");
-    if let Some((wrong, events)) = &seen.wrong {
+    if let Some((wrong, events)) = &seen.violation {
         panic!("{what}: {wrong}: {events:#?}");
     }
     assert!(
@@ -51,10 +50,10 @@ fn holds(what: &str, seen: &SearchResult) {
 }
 
 /// Checks that the search detects each broken rule.
-fn notices(cases: &[(Broken, Bounds)], search: fn(&Bounds) -> SearchResult) {
+fn assert_broken_rules_detected(cases: &[(Broken, Bounds)], search: fn(&Bounds) -> SearchResult) {
     for (how, bounds) in cases {
         let seen = with_broken(*how, || search(bounds));
-        let Some((wrong, events)) = seen.wrong else {
+        let Some((wrong, events)) = seen.violation else {
             panic!("{how:?} went unnoticed in {} states", seen.states);
         };
         eprintln!(
@@ -68,62 +67,65 @@ fn notices(cases: &[(Broken, Bounds)], search: fn(&Bounds) -> SearchResult) {
 #[test]
 fn two_nodes_lose_no_write() {
     let bounds = Bounds {
-        faults: ANY_NUMBER,
-        ..ANY
+        max_faults: UNLIMITED_FAULTS,
+        ..ANY_CLOCKS
     };
-    holds("two nodes, any clocks", &safe::<2>(&bounds));
+    assert_no_violation("two nodes, any clocks", &check_safety::<2>(&bounds));
 }
 
 #[test]
 fn two_nodes_stop_by_themselves() {
     let bounds = Bounds {
-        faults: ANY_NUMBER,
-        ends: true,
-        ..ANY
+        max_faults: UNLIMITED_FAULTS,
+        spontaneous_demotions: true,
+        ..ANY_CLOCKS
     };
-    holds(
+    assert_no_violation(
         "two nodes, any clocks, services that end by themselves",
-        &safe::<2>(&bounds),
+        &check_safety::<2>(&bounds),
     );
 }
 
 #[test]
 fn two_nodes_survive_a_failed_disk() {
     let bounds = Bounds {
-        faults: 2,
-        disks: true,
-        ..ANY
+        max_faults: 2,
+        disks_fail: true,
+        ..ANY_CLOCKS
     };
-    holds(
+    assert_no_violation(
         "two nodes, any clocks, disks fail, at most 2 faults",
-        &safe::<2>(&bounds),
+        &check_safety::<2>(&bounds),
     );
 }
 
 #[test]
 fn two_nodes_never_answer_at_once() {
     let bounds = Bounds {
-        faults: ANY_NUMBER,
+        max_faults: UNLIMITED_FAULTS,
         ..TIMED
     };
-    holds("two nodes, clocks within the margin", &safe::<2>(&bounds));
+    assert_no_violation(
+        "two nodes, clocks within the margin",
+        &check_safety::<2>(&bounds),
+    );
 }
 
 #[test]
 fn client_leases_never_let_two_nodes_answer() {
-    for (client_lease, nodes) in [(0b11, "both"), (0b01, "the first active")] {
+    for (client_lease_nodes, nodes) in [(0b11, "both"), (0b01, "the first active")] {
         let bounds = Bounds {
-            faults: 1,
-            leaves: true,
-            events: 16,
-            client_lease,
+            max_faults: 1,
+            clean_shutdowns: true,
+            max_events: 16,
+            client_lease_nodes,
             ..CLIENT_LEASES
         };
-        holds(
+        assert_no_violation(
             &format!(
                 "two nodes, clocks within the margin, rule 5, rule 10 on {nodes}, at most 1 fault and 16 events"
             ),
-            &safe::<2>(&bounds),
+            &check_safety::<2>(&bounds),
         );
     }
 }
@@ -132,38 +134,38 @@ fn client_leases_never_let_two_nodes_answer() {
 #[ignore = "takes minutes; ./check --deep"]
 fn deep_client_leases_never_let_two_nodes_answer() {
     let bounds = Bounds {
-        faults: 2,
-        leaves: true,
-        events: 17,
+        max_faults: 2,
+        clean_shutdowns: true,
+        max_events: 17,
         ..CLIENT_LEASES
     };
-    holds(
+    assert_no_violation(
         "two nodes, clocks within the margin, rule 5, rule 10 on both, at most 2 faults and 17 events",
-        &safe::<2>(&bounds),
+        &check_safety::<2>(&bounds),
     );
 }
 
 #[test]
 fn a_broken_client_lease_lets_two_nodes_answer() {
     let bounds = Bounds {
-        faults: 1,
-        leaves: true,
+        max_faults: 1,
+        clean_shutdowns: true,
         ..CLIENT_LEASES
     };
     let cases = [SilenceNotReadAgain, RenewalUnseen, LostIsOutdated, NoMargin];
-    notices(&cases.map(|how| (how, bounds)), safe::<2>);
+    assert_broken_rules_detected(&cases.map(|how| (how, bounds)), check_safety::<2>);
 }
 
 #[test]
 fn somebody_serves_when_enough_is_back() {
     let bounds = Bounds {
-        faults: ANY_NUMBER,
-        events: 14,
-        ..ANY
+        max_faults: UNLIMITED_FAULTS,
+        max_events: 14,
+        ..ANY_CLOCKS
     };
-    holds(
+    assert_no_violation(
         "two nodes, at most 14 events, recovery",
-        &live::<2>(&bounds),
+        &check_recovery::<2>(&bounds),
     );
 }
 
@@ -171,30 +173,33 @@ fn somebody_serves_when_enough_is_back() {
 fn a_released_agent_works_beside_this_one() {
     for (node, role) in [(0, "active"), (1, "standby")] {
         let bounds = Bounds {
-            faults: 2,
-            disks: true,
-            released: Some(node),
-            ..ANY
+            max_faults: 2,
+            disks_fail: true,
+            old_release_node: Some(node),
+            ..ANY_CLOCKS
         };
         let what = format!(
             "two nodes, any clocks, disks fail, at most 2 faults, 0.2.1 on the first {role} node"
         );
-        holds(&what, &safe::<2>(&bounds));
+        assert_no_violation(&what, &check_safety::<2>(&bounds));
     }
 }
 
 #[test]
 #[ignore = "takes minutes; ./check --deep"]
 fn deep_a_released_agent_works_beside_this_one() {
-    for (clocks, name) in [(ANY, "any clocks"), (TIMED, "clocks within the margin")] {
+    for (clocks, name) in [
+        (ANY_CLOCKS, "any clocks"),
+        (TIMED, "clocks within the margin"),
+    ] {
         let bounds = Bounds {
-            faults: ANY_NUMBER,
-            released: Some(1),
+            max_faults: UNLIMITED_FAULTS,
+            old_release_node: Some(1),
             ..clocks
         };
-        holds(
+        assert_no_violation(
             &format!("two nodes, {name}, 0.2.1 on one"),
-            &safe::<2>(&bounds),
+            &check_safety::<2>(&bounds),
         );
     }
 }
@@ -202,63 +207,66 @@ fn deep_a_released_agent_works_beside_this_one() {
 #[test]
 fn false_alarms_lose_no_write() {
     let bounds = Bounds {
-        alarms: true,
+        false_alarms: true,
         delays: true,
-        ..ANY
+        ..ANY_CLOCKS
     };
-    holds(
+    assert_no_violation(
         "two nodes, any clocks, false alarms, delays, no fault",
-        &safe::<2>(&bounds),
+        &check_safety::<2>(&bounds),
     );
 }
 
 #[test]
 fn false_alarms_never_make_two_nodes_answer() {
     let bounds = Bounds {
-        alarms: true,
+        false_alarms: true,
         delays: true,
-        connected: true,
-        events: 24,
+        connection_renews: true,
+        max_events: 24,
         ..TIMED
     };
-    holds(
+    assert_no_violation(
         "two nodes, clocks within the margin, rule 5, false alarms, delays, no fault, at most 24 events",
-        &safe::<2>(&bounds),
+        &check_safety::<2>(&bounds),
     );
 }
 
 #[test]
 fn a_false_alarm_exposes_a_broken_rule() {
-    let cases = [(NoFreeze, ANY), (AlarmIsEvidence, TIMED)];
-    notices(
+    let cases = [(NoFreeze, ANY_CLOCKS), (AlarmIsEvidence, TIMED)];
+    assert_broken_rules_detected(
         &cases.map(|(how, bounds)| {
             (
                 how,
                 Bounds {
-                    alarms: true,
+                    false_alarms: true,
                     ..bounds
                 },
             )
         }),
-        safe::<2>,
+        check_safety::<2>,
     );
 }
 
 #[test]
 fn three_nodes_lose_no_write() {
-    holds("three nodes, any clocks, no fault", &safe::<3>(&ANY));
+    assert_no_violation(
+        "three nodes, any clocks, no fault",
+        &check_safety::<3>(&ANY_CLOCKS),
+    );
 }
 
 #[test]
 fn a_broken_rule_loses_a_write() {
     let any = Bounds {
-        faults: ANY_NUMBER,
-        ..ANY
+        max_faults: UNLIMITED_FAULTS,
+        ..ANY_CLOCKS
     };
-    let disks = Bounds {
-        faults: 2,
-        disks: true,
-        ..ANY
+    let disks_fail = Bounds {
+        max_faults: 2,
+        disks_fail: true,
+        ..ANY_CLOCKS
     };
     let cases = [
         (Comparison(Refused::NotCurrent), any),
@@ -272,20 +280,23 @@ fn a_broken_rule_loses_a_write() {
         (OldVerdict, any),
         // The peer can be switched on again, and the record would let it take over.
         (OffIsOutdated, any),
-        (OwnDiskNotRecorded, disks),
-        // Not a rule, but a case that rule 7 does not cover.
-        (InTheWindow, disks),
+        (OwnDiskNotRecorded, disks_fail),
+        // This case breaks no rule. It shows a window that rule 7 does not cover.
+        (InTheWindow, disks_fail),
     ];
-    notices(&cases, safe::<2>);
-    notices(&[(ResumedForTheLostOnly, any)], safe::<3>);
+    assert_broken_rules_detected(&cases, check_safety::<2>);
+    assert_broken_rules_detected(&[(ResumedForTheLostOnly, any)], check_safety::<3>);
 }
 
 #[test]
 fn a_broken_rule_lets_two_nodes_answer() {
-    // With fewer faults the search is faster, if that is enough to detect it.
-    let one = Bounds { faults: 1, ..TIMED };
+    // One fault makes the search faster, so it is used for each broken rule that it exposes.
+    let one = Bounds {
+        max_faults: 1,
+        ..TIMED
+    };
     let any = Bounds {
-        faults: ANY_NUMBER,
+        max_faults: UNLIMITED_FAULTS,
         ..TIMED
     };
     let cases = [
@@ -297,14 +308,14 @@ fn a_broken_rule_lets_two_nodes_answer() {
         (
             LossNoticedLate,
             Bounds {
-                connected: true,
+                connection_renews: true,
                 ..one
             },
         ),
         (
             WaitNotBegunAgain,
             Bounds {
-                connected: true,
+                connection_renews: true,
                 ..any
             },
         ),
@@ -317,46 +328,49 @@ fn a_broken_rule_lets_two_nodes_answer() {
             },
         ),
     ];
-    notices(&cases, safe::<2>);
+    assert_broken_rules_detected(&cases, check_safety::<2>);
 }
 
 #[test]
 fn a_broken_rule_leaves_nobody_serving() {
-    notices(&[(NeverResumed, ANY)], live::<2>);
+    assert_broken_rules_detected(&[(NeverResumed, ANY_CLOCKS)], check_recovery::<2>);
 }
 
 #[test]
 #[ignore = "takes minutes; ./check --deep"]
 fn deep_somebody_serves_when_enough_is_back() {
     let bounds = Bounds {
-        faults: ANY_NUMBER,
-        ..ANY
+        max_faults: UNLIMITED_FAULTS,
+        ..ANY_CLOCKS
     };
-    holds("two nodes, recovery", &live::<2>(&bounds));
+    assert_no_violation("two nodes, recovery", &check_recovery::<2>(&bounds));
 }
 
 #[test]
 #[ignore = "takes minutes; ./check --deep"]
 fn deep_two_nodes_move_on_purpose() {
     let bounds = Bounds {
-        faults: ANY_NUMBER,
-        moves: true,
-        ..ANY
+        max_faults: UNLIMITED_FAULTS,
+        switchovers: true,
+        ..ANY_CLOCKS
     };
-    holds("two nodes, any clocks, switchovers", &safe::<2>(&bounds));
+    assert_no_violation(
+        "two nodes, any clocks, switchovers",
+        &check_safety::<2>(&bounds),
+    );
 }
 
 #[test]
 #[ignore = "takes minutes; ./check --deep"]
 fn deep_two_nodes_with_fencing() {
     let bounds = Bounds {
-        faults: ANY_NUMBER,
+        max_faults: UNLIMITED_FAULTS,
         fencing: true,
         ..TIMED
     };
-    holds(
+    assert_no_violation(
         "two nodes, clocks within the margin, fencing",
-        &safe::<2>(&bounds),
+        &check_safety::<2>(&bounds),
     );
 }
 
@@ -364,13 +378,13 @@ fn deep_two_nodes_with_fencing() {
 #[ignore = "takes minutes; ./check --deep"]
 fn deep_two_nodes_without_the_engine() {
     let bounds = Bounds {
-        faults: ANY_NUMBER,
-        connected: true,
+        max_faults: UNLIMITED_FAULTS,
+        connection_renews: true,
         ..TIMED
     };
-    holds(
+    assert_no_violation(
         "two nodes, clocks within the margin, rule 5",
-        &safe::<2>(&bounds),
+        &check_safety::<2>(&bounds),
     );
 }
 
@@ -378,43 +392,43 @@ fn deep_two_nodes_without_the_engine() {
 #[ignore = "takes minutes; ./check --deep"]
 fn deep_three_nodes_lose_no_write() {
     let bounds = Bounds {
-        faults: 1,
-        events: 21,
-        ..ANY
+        max_faults: 1,
+        max_events: 21,
+        ..ANY_CLOCKS
     };
-    holds(
+    assert_no_violation(
         "three nodes, any clocks, at most 1 fault and 21 events",
-        &safe::<3>(&bounds),
+        &check_safety::<3>(&bounds),
     );
 }
 
-/// The other searches add one of these at a time.
+/// Combines the kinds of event that the other searches enable one at a time.
 #[test]
 #[ignore = "takes minutes; ./check --deep"]
 fn deep_everything_at_once() {
     let all = Bounds {
-        faults: 2,
-        events: 20,
-        clocks: true,
-        connected: true,
-        disks: true,
-        moves: true,
+        max_faults: 2,
+        max_events: 20,
+        bounded_clocks: true,
+        connection_renews: true,
+        disks_fail: true,
+        switchovers: true,
         fencing: true,
-        ends: true,
-        ..ANY
+        spontaneous_demotions: true,
+        ..ANY_CLOCKS
     };
-    holds(
+    assert_no_violation(
         "two nodes, clocks within the margin, disks, switchovers, fencing and rule 5, at most 2 faults and 20 events",
-        &safe::<2>(&all),
+        &check_safety::<2>(&all),
     );
     let three = Bounds {
-        faults: 1,
-        events: 14,
+        max_faults: 1,
+        max_events: 14,
         ..all
     };
-    holds(
+    assert_no_violation(
         "three nodes, clocks within the margin, disks, switchovers, fencing and rule 5, at most 1 fault and 14 events",
-        &safe::<3>(&three),
+        &check_safety::<3>(&three),
     );
 }
 
@@ -422,13 +436,13 @@ fn deep_everything_at_once() {
 #[ignore = "takes minutes; ./check --deep"]
 fn deep_one_of_three_serves_when_enough_is_back() {
     let bounds = Bounds {
-        faults: 1,
-        events: 10,
-        ..ANY
+        max_faults: 1,
+        max_events: 10,
+        ..ANY_CLOCKS
     };
-    holds(
+    assert_no_violation(
         "three nodes, at most 1 fault and 10 events, recovery",
-        &live::<3>(&bounds),
+        &check_recovery::<3>(&bounds),
     );
 }
 
@@ -436,9 +450,12 @@ fn deep_one_of_three_serves_when_enough_is_back() {
 #[test]
 #[ignore = "takes minutes; ./check --deep"]
 fn deep_serving_by_old_knowledge_loses_a_write() {
-    let one = Bounds { faults: 1, ..ANY };
-    notices(
+    let one = Bounds {
+        max_faults: 1,
+        ..ANY_CLOCKS
+    };
+    assert_broken_rules_detected(
         &[(ServedUnconfirmed, one), (InSyncWithOnePeer, one)],
-        safe::<3>,
+        check_safety::<3>,
     );
 }

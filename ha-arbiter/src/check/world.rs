@@ -9,94 +9,100 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Broken, broken};
-use crate::agent::{Action, Agent, Asked, Config, Drbd, Silence, Ticket};
+use super::{Broken, is_broken};
+use crate::agent::{Action, Agent, Config, Drbd, PendingRequest, Silence, Ticket};
 use crate::engine::{Answer, Request};
 use crate::helper::{Helper, Step};
 use crate::memory::Memory;
 use crate::node::{Node, Nodes};
 use crate::record::{Lease, Record, Revision, Swap, VersionedRecord};
 
-/// The constant time of every node's clock: states differ in how long ago other events were.
+/// Every node's clock always shows this time. When time passes, the stored times move back instead,
+/// so that states differ only in how long ago events were.
 const NOW: Duration = Duration::from_secs(1000);
 const TICK: Duration = Duration::from_secs(1);
-/// Longer times are not distinguished.
-const LONG: Duration = Duration::from_secs(100);
+/// A point in time so far before [`NOW`] that every timeout since then has passed.
+const LONG_AGO: Duration = Duration::from_secs(100);
 /// Rule 10: a node answers for this long after its last renewal, less the margin.
 const CLIENT_LEASE: Duration = Duration::from_secs(3);
 
-// All nodes have the same.
+// All nodes have the same configuration in every state, so it adds nothing to a state's hash.
 impl Hash for Config {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
-pub(crate) const ANY_NUMBER: u8 = u8::MAX;
+/// The value of [`Bounds::max_faults`] that allows any number of faults.
+pub(crate) const UNLIMITED_FAULTS: u8 = u8::MAX;
 
-/// The events that are possible in a world.
+/// Limits a search: which kinds of event can happen, and how many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Bounds {
-    /// The maximum number of faults. [`ANY_NUMBER`] gives fewer states than a small number, because the faults need not
-    /// be counted.
-    pub(crate) faults: u8,
+    /// The maximum number of faults. [`UNLIMITED_FAULTS`] gives fewer states than a small number,
+    /// because the faults need not be counted.
+    pub(crate) max_faults: u8,
     /// The maximum number of events, to explore a part of a space that is too large.
-    pub(crate) events: u32,
+    pub(crate) max_events: u32,
     /// Clocks run together except for the margin, and a watchdog resets a node in time. Otherwise any time limit may
     /// have passed at any moment.
-    pub(crate) clocks: bool,
-    /// With clocks: rule 5, an owner continues to serve without the engine while it is connected.
-    pub(crate) connected: bool,
+    pub(crate) bounded_clocks: bool,
+    /// Enables rule 5: an owner continues to serve without the engine while it is connected. This
+    /// needs `bounded_clocks`.
+    pub(crate) connection_renews: bool,
     /// Disks can fail.
-    pub(crate) disks: bool,
+    pub(crate) disks_fail: bool,
     /// An operator moves the service.
-    pub(crate) moves: bool,
+    pub(crate) switchovers: bool,
     /// Nodes can be switched off, with proof.
     pub(crate) fencing: bool,
-    /// A node may become Secondary by itself: a start that failed is taken back, or somebody does it by hand. The caller
-    /// begins with a new agent then.
-    pub(crate) ends: bool,
+    /// A node may become Secondary without its agent's decision: a failed start is rolled back, or
+    /// an operator demotes it. The node then starts a new agent.
+    pub(crate) spontaneous_demotions: bool,
     /// A standby may wrongly miss a peer's heartbeat, and drop the connection by force. This does not count as a fault.
-    pub(crate) alarms: bool,
+    pub(crate) false_alarms: bool,
     /// An agent may act before a renewal that is due, and may be unable to read DRBD's state.
     pub(crate) delays: bool,
-    /// With rule 5: these nodes, one bit for each, keep a client lease and rely on their peer's.
-    pub(crate) client_lease: u8,
-    /// A standby can leave in order, which marks its disk as Outdated.
-    pub(crate) leaves: bool,
-    /// This node follows the rules of releases 0.2.0 and 0.2.1.
-    pub(crate) released: Option<u8>,
+    /// The nodes, one bit for each, that keep a client lease and rely on their peer's (rule 10).
+    /// This needs `connection_renews`.
+    pub(crate) client_lease_nodes: u8,
+    /// A standby can shut down cleanly, which marks its disk as Outdated.
+    pub(crate) clean_shutdowns: bool,
+    /// The index of the node, if any, that follows the rules of releases 0.2.0 and 0.2.1.
+    pub(crate) old_release_node: Option<u8>,
 }
 
 impl Bounds {
     fn has_client_lease(&self, node: Node) -> bool {
-        self.client_lease & (1 << node.place()) != 0
+        self.client_lease_nodes & (1 << node.place()) != 0
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Disk {
-    /// According to itself.
+    /// The disk considers itself UpToDate, although it may have missed writes while disconnected.
     UpToDate,
-    /// The target of an unfinished resync.
+    /// The disk is Outdated, or is the target of an unfinished resync.
     Behind,
     Failed,
 }
 
 /// A request on its way to the engine, or its answer on the way back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Mail {
-    There(Request),
-    Back(Request, Answer),
+enum Message {
+    ToEngine(Request),
+    FromEngine(Request, Answer),
 }
 
+/// A running call of the fence-peer handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Call {
+struct HandlerCall {
     helper: Helper,
-    lost: Node,
-    mail: Mail,
-    /// The connection has returned since.
-    old: bool,
+    lost_peer: Node,
+    message: Message,
+    /// The peer has reconnected since DRBD called the handler.
+    peer_reconnected: bool,
 }
 
+/// One simulated node: its DRBD state, its agent, and its messages in flight.
 #[derive(Clone, Debug, Hash)]
 struct Host {
     up: bool,
@@ -104,187 +110,199 @@ struct Host {
     serving: bool,
     disk: Disk,
     connected: Nodes,
-    /// Lost, and DRBD has not noticed yet.
-    unnoticed: Nodes,
-    /// Lost nodes for which all writes wait.
-    waits: Nodes,
+    /// Peers whose connection has failed, but which DRBD still shows as connected.
+    unnoticed_losses: Nodes,
+    /// Lost peers for which DRBD has suspended all writes.
+    suspended_for: Nodes,
     /// Nodes that are known to be outdated since they were lost.
-    outdated: Nodes,
-    /// A connection was lost since the agent looked last.
-    lost: bool,
+    outdated_peers: Nodes,
+    /// A connection was lost since the agent's last poll.
+    has_new_loss: bool,
     agent: Agent,
     /// The action that the agent has started.
-    doing: Option<Action>,
-    mail: Option<Mail>,
-    call: Option<Call>,
-    /// A request whose answer no one expects any more.
-    late: Option<Mail>,
-    /// Proof that is kept although a rule forbids it.
-    proof: Nodes,
-    /// The disks' states before the record was read, if that rule is broken.
-    before: Option<Nodes>,
-    last: Nodes,
+    started_action: Option<Action>,
+    agent_message: Option<Message>,
+    handler_call: Option<HandlerCall>,
+    /// A request or response that its sender no longer waits for, but that may still arrive.
+    abandoned_message: Option<Message>,
+    /// Fenced nodes whose evidence [`Broken::OldProof`] keeps after the record has changed.
+    stale_fencing_evidence: Nodes,
+    /// The UpToDate nodes from before the record was read, which [`Broken::LookedBeforeRead`]
+    /// passes to the next poll.
+    clean_before_read: Option<Nodes>,
+    clean_at_last_poll: Nodes,
     /// When the engine last confirmed a renewal of this node, by the clock of a node that waits.
     renewal_at: Duration,
 }
 
 impl Host {
-    /// Whether only clients are checked, not writes.
-    fn timed(&self) -> bool {
-        self.agent.setup.lease < Duration::from_secs(10)
+    /// Whether this is a search with bounded clocks, which checks who answers clients and does not
+    /// model writes. Only those searches use a short lease.
+    fn has_bounded_clocks(&self) -> bool {
+        self.agent.config.lease < Duration::from_secs(10)
     }
 
-    fn answers(&self, bounds: &Bounds) -> bool {
-        let ends = self.agent.renewed() + CLIENT_LEASE - self.agent.setup.margin;
+    fn answers_clients(&self, bounds: &Bounds) -> bool {
+        let ends = self.agent.renewed() + CLIENT_LEASE - self.agent.config.margin;
         self.serving && (NOW < ends || !bounds.has_client_lease(self.agent.me))
     }
 
-    fn acknowledges(&self) -> bool {
-        self.serving && self.waits.is_empty()
+    fn acknowledges_writes(&self) -> bool {
+        self.serving && self.suspended_for.is_empty()
     }
 
-    /// Stops waiting for this request.
-    fn put_off(&mut self, mail: Option<Mail>) {
+    /// Stops waiting for a message. A request may still reach the engine later.
+    fn abandon_message(&mut self, mail: Option<Message>) {
         match mail {
-            Some(Mail::Back(..)) if !broken(Broken::AnyTicket) => {}
-            Some(mail) => self.late = Some(mail),
+            Some(Message::FromEngine(..)) if !is_broken(Broken::AnyTicket) => {}
+            Some(mail) => self.abandoned_message = Some(mail),
             None => {}
         }
     }
 
-    fn drop_call(&mut self) {
-        let call = self.call.take();
-        self.put_off(call.map(|call| call.mail));
+    fn abort_handler_call(&mut self) {
+        let call = self.handler_call.take();
+        self.abandon_message(call.map(|call| call.message));
     }
 
-    /// Changes the nodes that the agent wants to record as current.
-    fn outdates(&mut self, action: Action, change: impl Fn(Nodes) -> Nodes) -> Action {
+    /// Applies `change` to the current nodes, and puts the result into the agent's `MarkOutdated`
+    /// request. Other actions are returned unchanged.
+    fn rewrite_outdate_request(
+        &mut self,
+        action: Action,
+        change: impl Fn(Nodes) -> Nodes,
+    ) -> Action {
         let (Action::Ask(ticket, Request::MarkOutdated(mut swap)), Some(seen)) =
-            (action, self.agent.seen)
+            (action, self.agent.last_record)
         else {
             return action;
         };
         swap.record.current = change(seen.record.current);
         let request = Request::MarkOutdated(swap);
-        if let Some(asked) = &mut self.agent.asked {
+        if let Some(asked) = &mut self.agent.pending_request {
             asked.request = request;
         }
         Action::Ask(ticket, request)
     }
 
-    /// What an agent of 0.2.0 or 0.2.1 asks instead. It has no rule 9, leaves only itself current when it takes over,
-    /// and never adds and removes nodes in one change.
-    fn as_released(&mut self, action: Action) -> Action {
-        let (Action::Ask(ticket, request), Some(seen)) = (action, self.agent.seen) else {
+    /// Turns `action` into the action of an agent of 0.2.0 or 0.2.1. That agent has no rule 9,
+    /// leaves only itself current when it takes over, and never adds and removes nodes in one
+    /// change.
+    fn as_old_release(&mut self, action: Action) -> Action {
+        let (Action::Ask(ticket, request), Some(seen)) = (action, self.agent.last_record) else {
             return action;
         };
         let (me, current) = (self.agent.me, seen.record.current);
-        let with = |mut swap: Swap, current: Nodes| {
+        let with_current = |mut swap: Swap, current: Nodes| {
             swap.record.current = current;
             Some(swap).filter(|_| !current.is_empty())
         };
         let released = match request {
             Request::Acquire(_) if !current.contains(me) && !self.primary => None,
             Request::Acquire(swap) if seen.record.owner != me => {
-                with(swap, Nodes::only(me)).map(Request::Acquire)
+                with_current(swap, Nodes::only(me)).map(Request::Acquire)
             }
             Request::MarkCurrent(swap) if !current.is_within(swap.record.current) => {
-                with(swap, current.among(swap.record.current)).map(Request::MarkOutdated)
+                with_current(swap, current.among(swap.record.current)).map(Request::MarkOutdated)
             }
             _ => Some(request),
         };
-        let asked = self.agent.asked.take().zip(released);
-        self.agent.asked = asked.map(|(asked, request)| Asked { request, ..asked });
+        let asked = self.agent.pending_request.take().zip(released);
+        self.agent.pending_request =
+            asked.map(|(asked, request)| PendingRequest { request, ..asked });
         released.map_or(Action::Wait(None), |request| Action::Ask(ticket, request))
     }
 
-    /// The agent has read the record.
-    fn after_read(&mut self) {
-        let Some(seen) = self.agent.seen else { return };
-        if broken(Broken::OldProof) {
-            for node in self.proof.iter() {
+    /// Injects those broken rules that take effect when the agent has read the record.
+    fn break_rules_after_read(&mut self) {
+        let Some(seen) = self.agent.last_record else {
+            return;
+        };
+        if is_broken(Broken::OldProof) {
+            for node in self.stale_fencing_evidence.iter() {
                 self.agent.proved_off(node, seen.revision);
             }
         }
-        if broken(Broken::LookedBeforeRead) {
-            self.before = Some(self.last);
+        if is_broken(Broken::LookedBeforeRead) {
+            self.clean_before_read = Some(self.clean_at_last_poll);
         }
-        if broken(Broken::ResumedByReading) {
-            self.agent.settled = Some(seen.record.current);
+        if is_broken(Broken::ResumedByReading) {
+            self.agent.just_recorded_current = Some(seen.record.current);
         }
     }
 
     /// The agent is killed, and a new one starts.
-    fn restart(&mut self, renewed: Duration) {
-        let mail = self.mail.take();
-        self.put_off(mail);
-        self.doing = None;
-        self.before = None;
-        self.proof = Nodes::NONE;
-        self.agent = Agent::new(self.agent.me, Arc::clone(&self.agent.setup), renewed);
+    fn restart_agent(&mut self, renewed: Duration) {
+        let mail = self.agent_message.take();
+        self.abandon_message(mail);
+        self.started_action = None;
+        self.clean_before_read = None;
+        self.stale_fencing_evidence = Nodes::NONE;
+        self.agent = Agent::new(self.agent.me, Arc::clone(&self.agent.config), renewed);
     }
 }
 
-/// One state.
+/// One state of the model: the engine, all nodes, and where the acknowledged writes are.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct World<const N: usize> {
     arbiter: Memory,
     hosts: [Host; N],
-    /// One bit for each set of nodes, by its number: some acknowledged write is on these disks, and on no others.
-    written: u8,
-    faults: u8,
+    /// Bit `s` is set if some acknowledged write is on exactly the disks of the node set `s`, where
+    /// `s` is a result of [`node_bits`]. Writes that are on all disks are not tracked.
+    write_locations: u8,
+    faults_left: u8,
     /// A clock can still lose a second.
-    slow: bool,
-    /// No more faults: the connections may return, or not.
-    calm: Option<bool>,
+    clock_may_lag: bool,
+    /// `None` while faults can happen. In the recovery search, whether failed links may return.
+    recovery_with_links: Option<bool>,
 }
 
-/// What happened, for people.
+/// An event in a counterexample: its description, and the indexes of the nodes involved.
 pub(crate) type Event = (&'static str, u8, u8);
 
 fn node(place: usize) -> Node {
     Node::new(place as u8).expect("few nodes")
 }
 
-fn bits(nodes: Nodes) -> u8 {
+fn node_bits(nodes: Nodes) -> u8 {
     nodes.iter().fold(0, |bits, node| bits | 1 << node.place())
 }
 
 impl<const N: usize> World<N> {
-    const ALL: u8 = (1 << N) - 1;
+    const ALL_NODE_BITS: u8 = (1 << N) - 1;
 
-    fn setup(bounds: &Bounds) -> Config {
+    fn agent_config(bounds: &Bounds) -> Config {
         let seconds = Duration::from_secs;
         let nodes = (0..N).map(node).collect();
-        // If clocks are exact, losses because of a wrong time are found soonest.
-        let exact = broken(Broken::CountedFromAnswer);
-        let setup = Config {
+        // Without a margin, the search finds a renewal that counts from the wrong time soonest.
+        let exact = is_broken(Broken::CountedFromAnswer);
+        let config = Config {
             nodes,
-            lease: seconds(if bounds.connected { 4 } else { 3 }),
+            lease: seconds(if bounds.connection_renews { 4 } else { 3 }),
             margin: seconds(u64::from(!exact)),
             stop: Duration::ZERO,
             renew: seconds(1),
             patience: Duration::ZERO,
             grace: Duration::ZERO,
-            notices_loss: bounds.connected.then(|| seconds(1)),
+            notices_loss: bounds.connection_renews.then(|| seconds(1)),
         };
-        if bounds.clocks {
-            return setup;
+        if bounds.bounded_clocks {
+            return config;
         }
         Config {
             lease: seconds(100),
             patience: seconds(10),
             renew: seconds(10),
-            ..setup
+            ..config
         }
     }
 
-    /// All nodes are connected, and the first one serves.
+    /// Returns the initial state, in which all nodes are connected and node 0 serves.
     pub(crate) fn start(bounds: &Bounds) -> Self {
-        let setup = Arc::new(Self::setup(bounds));
-        let all: Nodes = setup.nodes;
+        let config = Arc::new(Self::agent_config(bounds));
+        let all: Nodes = config.nodes;
         let mut arbiter = Memory::new();
-        arbiter.record = Some(Swap::first(node(0), all, setup.lease).record);
+        arbiter.record = Some(Swap::first(node(0), all, config.lease).record);
         arbiter.revision = Revision(1);
         let hosts = std::array::from_fn(|i| Host {
             up: true,
@@ -292,28 +310,32 @@ impl<const N: usize> World<N> {
             serving: i == 0,
             disk: Disk::UpToDate,
             connected: all.without(node(i)),
-            unnoticed: Nodes::NONE,
-            waits: Nodes::NONE,
-            outdated: Nodes::NONE,
-            lost: false,
-            agent: Agent::new(node(i), Arc::clone(&setup), if i == 0 { NOW } else { LONG }),
-            doing: None,
-            mail: None,
-            call: None,
-            late: None,
-            proof: Nodes::NONE,
-            before: None,
-            last: Nodes::NONE,
-            renewal_at: if i == 0 { NOW } else { LONG },
+            unnoticed_losses: Nodes::NONE,
+            suspended_for: Nodes::NONE,
+            outdated_peers: Nodes::NONE,
+            has_new_loss: false,
+            agent: Agent::new(
+                node(i),
+                Arc::clone(&config),
+                if i == 0 { NOW } else { LONG_AGO },
+            ),
+            started_action: None,
+            agent_message: None,
+            handler_call: None,
+            abandoned_message: None,
+            stale_fencing_evidence: Nodes::NONE,
+            clean_before_read: None,
+            clean_at_last_poll: Nodes::NONE,
+            renewal_at: if i == 0 { NOW } else { LONG_AGO },
         });
         arbiter.lease = Some(Lease(1));
         let mut world = World {
             arbiter,
             hosts,
-            written: 0,
-            faults: bounds.faults,
-            slow: bounds.clocks && !broken(Broken::CountedFromAnswer),
-            calm: None,
+            write_locations: 0,
+            faults_left: bounds.max_faults,
+            clock_may_lag: bounds.bounded_clocks && !is_broken(Broken::CountedFromAnswer),
+            recovery_with_links: None,
         };
         let seen = world.arbiter.record.map(|record| VersionedRecord {
             record,
@@ -321,56 +343,65 @@ impl<const N: usize> World<N> {
             held: true,
         });
         let owner = &mut world.hosts[0].agent;
-        (owner.seen, owner.lease, owner.confirmed) = (seen, Some(Lease(1)), NOW);
-        world.normal(bounds);
+        (owner.last_record, owner.lease, owner.confirmed_renewal_at) = (seen, Some(Lease(1)), NOW);
+        world.normalize(bounds);
         world
     }
 
-    /// A forbidden state.
-    pub(crate) fn wrong(&self, bounds: &Bounds) -> Option<&'static str> {
+    /// Describes the safety property that this state violates, if any.
+    pub(crate) fn violation(&self, bounds: &Bounds) -> Option<&'static str> {
         let count = |fits: fn(&Host) -> bool| self.hosts.iter().filter(|host| fits(host)).count();
-        if bounds.clocks {
-            // Writes are the other search's.
-            let answering = self.hosts.iter().filter(|host| host.answers(bounds));
+        if bounds.bounded_clocks {
+            // Lost writes are checked by the searches with arbitrary clocks.
+            let answering = self
+                .hosts
+                .iter()
+                .filter(|host| host.answers_clients(bounds));
             return (answering.count() > 1).then_some("two nodes answer clients");
         }
-        let current = self.arbiter.record.map_or(0, |record| bits(record.current));
-        for have in (0..Self::ALL).filter(|have| self.written & (1 << have) != 0) {
-            if have == 0 {
+        let current = self
+            .arbiter
+            .record
+            .map_or(0, |record| node_bits(record.current));
+        for holders in
+            (0..Self::ALL_NODE_BITS).filter(|holders| self.write_locations & (1 << holders) != 0)
+        {
+            if holders == 0 {
                 return Some("an acknowledged write is on no disk any more");
             }
-            if !bounds.disks && current & !have != 0 {
+            if !bounds.disks_fail && current & !holders != 0 {
                 return Some("a node is recorded as current and lacks an acknowledged write");
             }
-            for host in self.hosts.iter().filter(|host| host.acknowledges()) {
-                if bits(self.sources(host)) & !have != 0 {
+            for host in self.hosts.iter().filter(|host| host.acknowledges_writes()) {
+                if node_bits(self.read_sources(host)) & !holders != 0 {
                     return Some("a node serves without an acknowledged write");
                 }
             }
         }
-        if count(Host::acknowledges) > 1 {
+        if count(Host::acknowledges_writes) > 1 {
             return Some("two nodes acknowledge writes");
         }
         None
     }
 
-    /// A node serves, and will continue to.
+    /// Whether the owner acknowledges writes and holds the lease, so that it will continue to
+    /// serve.
     pub(crate) fn serves(&self) -> bool {
         let Some(record) = self.arbiter.record else {
             return false;
         };
         let owner = &self.hosts[usize::from(record.owner.place())];
-        let all = owner.agent.setup.nodes;
-        owner.acknowledges()
-            // If all are connected again, all can take over again.
-            && (self.calm != Some(true) || record.current == all)
-            && !self.sources(owner).is_empty()
+        let all = owner.agent.config.nodes;
+        owner.acknowledges_writes()
+            // When the links may return, recovery also requires that every node is current again.
+            && (self.recovery_with_links != Some(true) || record.current == all)
+            && !self.read_sources(owner).is_empty()
             && owner.agent.lease.is_some()
             && owner.agent.lease == self.arbiter.lease
     }
 
     /// The disks from which a Primary reads.
-    fn sources(&self, host: &Host) -> Nodes {
+    fn read_sources(&self, host: &Host) -> Nodes {
         if host.disk == Disk::UpToDate {
             return Nodes::only(host.agent.me);
         }
@@ -389,16 +420,16 @@ impl<const N: usize> World<N> {
     }
 
     /// Whether `one` lacks an acknowledged write that `other` has.
-    fn lacks(&self, one: Node, other: Node) -> bool {
-        (0..Self::ALL).any(|have| {
-            self.written & (1 << have) != 0
-                && have & (1 << other.place()) != 0
-                && have & (1 << one.place()) == 0
+    fn lacks_write_of(&self, one: Node, other: Node) -> bool {
+        (0..Self::ALL_NODE_BITS).any(|holders| {
+            self.write_locations & (1 << holders) != 0
+                && holders & (1 << other.place()) != 0
+                && holders & (1 << one.place()) == 0
         })
     }
 
     /// The nodes that `from` can reach over connections, including itself.
-    fn reach(&self, from: Node) -> Nodes {
+    fn reachable_nodes(&self, from: Node) -> Nodes {
         let mut reached = Nodes::only(from);
         for _ in 1..N {
             reached = reached
@@ -408,42 +439,44 @@ impl<const N: usize> World<N> {
         reached
     }
 
-    fn view(&self, me: Node) -> Drbd {
+    fn drbd_view(&self, me: Node) -> Drbd {
         let host = self.host(me);
-        let connected = host.connected.and(host.unnoticed);
+        let connected = host.connected.and(host.unnoticed_losses);
         Drbd {
             primary: host.primary,
             serving: host.serving,
-            frozen: !host.waits.but(host.unnoticed).is_empty(),
+            frozen: !host.suspended_for.but(host.unnoticed_losses).is_empty(),
             connected,
             clean: connected
                 .with(me)
                 .iter()
                 // DRBD records what a node lacks if it was connected to this one, but not to the Primary.
-                .filter(|&node| self.host(node).disk == Disk::UpToDate && !self.lacks(node, me))
+                .filter(|&node| {
+                    self.host(node).disk == Disk::UpToDate && !self.lacks_write_of(node, me)
+                })
                 .collect(),
             primaries: host
                 .connected
                 .iter()
                 .filter(|&peer| self.host(peer).primary)
                 .collect(),
-            losses: host.agent.losses + u64::from(host.lost),
+            losses: host.agent.losses_at_last_poll + u64::from(host.has_new_loss),
         }
     }
 
-    /// The worlds without further faults in which a node must be able to serve: all nodes with and without the links
-    /// between them, and each current node alone.
-    pub(crate) fn healed(&self, bounds: &Bounds, mut found: impl FnMut(Self)) {
+    /// Calls `found` with each fault-free continuation in which a node must be able to serve: all
+    /// nodes with and without the links between them, and each current node alone.
+    pub(crate) fn for_each_healed_world(&self, bounds: &Bounds, mut found: impl FnMut(Self)) {
         let current = self
             .arbiter
             .record
             .map_or(Nodes::NONE, |record| record.current);
-        let all = self.hosts[0].agent.setup.nodes;
+        let all = self.hosts[0].agent.config.nodes;
         let alone = current.iter().map(|node| (Nodes::only(node), false));
         for (alive, links) in [(all, true), (all, false)].into_iter().chain(alone) {
             let mut world = self.clone();
-            world.calm = Some(links);
-            world.faults = 0;
+            world.recovery_with_links = Some(links);
+            world.faults_left = 0;
             for at in 0..N {
                 let me = node(at);
                 if !alive.contains(me) {
@@ -451,12 +484,12 @@ impl<const N: usize> World<N> {
                 } else if !world.hosts[at].up {
                     world.boot(me);
                 }
-                // Old requests have arrived, or are lost.
-                world.hosts[at].late = None;
+                // Recovery starts after all abandoned requests have arrived or been lost.
+                world.hosts[at].abandoned_message = None;
             }
             let good = |node| world.host(node).disk == Disk::UpToDate;
             if current.among(alive).iter().any(good) {
-                world.normal(bounds);
+                world.normalize(bounds);
                 found(world);
             }
         }

@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 #[derive(Clone, Debug)]
 pub struct Call {
     pub(super) id: u64,
-    /// Without a final slash.
+    /// The prefix of all keys, without a final slash.
     pub(super) prefix: Arc<str>,
     pub(super) command: Command,
 }
@@ -39,7 +39,8 @@ pub(super) struct LeaseId(pub(super) i64);
 pub(super) enum Command {
     Grant(Duration),
     KeepAlive(LeaseId),
-    /// The operation precedes the read in the same transaction.
+    /// Reads the keys below the prefix. The optional operation precedes the read in the same
+    /// transaction.
     Read(Read, Option<Operation>),
     /// Independent changes of distinct keys, in one transaction.
     Write(Vec<Change>),
@@ -48,26 +49,28 @@ pub(super) enum Command {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Read {
     /// Only keys that were written after this revision are returned.
-    pub(super) after: u64,
+    pub(super) after_revision: u64,
     /// Sends the read through etcd's log, where it cannot be stale.
     pub(super) barrier: bool,
 }
 
+/// Operations that etcd executes together, and only if the guard holds.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
-    /// The revision that a key must have; zero if it must be absent.
+    /// A key, and the revision that it must have; zero if it must be absent.
     pub(super) guard: Option<(Arc<str>, u64)>,
     pub(super) operations: Vec<Operation>,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum Operation {
+    /// Writes a key with a value, optionally attached to a lease.
     Put(Arc<str>, Arc<str>, Option<LeaseId>),
     Delete(Arc<str>),
 }
 
 impl Change {
-    pub(super) fn always(operation: Operation) -> Self {
+    pub(super) fn unguarded(operation: Operation) -> Self {
         Change {
             guard: None,
             operations: vec![operation],
@@ -81,7 +84,7 @@ impl Change {
         }
     }
 
-    /// etcd rejects a transaction that writes a key twice.
+    /// Whether both changes write the same key, which etcd rejects within one transaction.
     pub(super) fn overlaps(&self, other: &Change) -> bool {
         let mut ours = self.operations.iter();
         ours.any(|ours| {
@@ -107,16 +110,18 @@ pub(super) enum Response {
     /// A lease of the command has expired, and nothing was written.
     NoSuchLease,
     Read(Listing),
-    /// For each change, whether its guard held.
+    /// The transaction was executed. The list says for each change whether its guard held.
     Written(Header, Vec<bool>),
 }
 
+/// The cluster id and the revision from the header of an etcd response.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Header {
     pub(super) cluster: u64,
     pub(super) revision: u64,
 }
 
+/// The result of a read: the keys that were written after the requested revision.
 #[derive(Clone, Debug)]
 pub(super) struct Listing {
     pub(super) header: Header,
@@ -125,6 +130,7 @@ pub(super) struct Listing {
     pub(super) count: u64,
 }
 
+/// The value of an etcd key, with the revision of its last write and its lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) value: Arc<str>,

@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-/// The part of the quota from which a warning is due.
+/// The fraction of its quota at which the database's size causes a warning.
 const NEARLY_FULL: f64 = 0.8;
 
 #[derive(Debug, Default, Deserialize)]
@@ -17,9 +17,9 @@ struct Alarm {
     alarm: String,
 }
 
-/// From a member's status.
+/// The size of the database, from a member's status.
 #[derive(Debug, Deserialize, PartialEq, Eq)]
-pub(super) struct Size {
+pub(super) struct DatabaseSize {
     #[serde(rename = "dbSize")]
     bytes: String,
 }

@@ -10,25 +10,26 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::call::{Call, Command, LeaseId, Reply, Response};
-use super::capacity::{Alarms, Size, quota_warning};
-use super::http::{Again, Http};
+use super::capacity::{Alarms, DatabaseSize, quota_warning};
+use super::http::{Http, Retry};
 use super::refusal::Refusal;
 use super::{EtcdOptions, expiry, leader, suitability};
 use crate::error::{Error, ErrorKind, Result};
-use messages::{Int, Lease, Streamed, Txn, TxnResponse};
+use messages::{GatewayInt, Lease, Streamed, Txn, TxnResponse};
 
 /// Executes the [`Call`]s of a [`Session`](super::Session). Clones share a pool of connections.
 #[derive(Clone, Debug)]
-pub struct Client(Arc<Pool>);
+pub struct Client(Arc<ConnectionPool>);
 
 #[derive(Debug)]
-struct Pool {
+struct ConnectionPool {
     options: EtcdOptions,
-    idle: Mutex<Vec<Http>>,
-    /// Set once the number of members has been accepted.
+    idle_connections: Mutex<Vec<Http>>,
+    /// The number of voting members, set once it has been accepted. The inner `None` means that
+    /// etcd does not list its members to this user.
     voters: OnceLock<Option<usize>>,
     /// The database's size when it was last found well within its quota.
-    quota: Mutex<Option<Size>>,
+    last_uncritical_size: Mutex<Option<DatabaseSize>>,
 }
 
 impl Client {
@@ -40,11 +41,11 @@ impl Client {
     /// [`ErrorKind::Config`] for invalid endpoints or certificates.
     pub fn new(mut options: EtcdOptions) -> Result<Self> {
         options.known = None;
-        Ok(Client(Arc::new(Pool {
-            idle: Mutex::new(vec![Http::new(options.clone())?]),
+        Ok(Client(Arc::new(ConnectionPool {
+            idle_connections: Mutex::new(vec![Http::new(options.clone())?]),
             options,
             voters: OnceLock::new(),
-            quota: Mutex::default(),
+            last_uncritical_size: Mutex::default(),
         })))
     }
 
@@ -54,7 +55,7 @@ impl Client {
     pub fn call(&self, call: Call) -> Reply {
         let result = self.with_connection(|http| {
             self.check_members(http)?;
-            execute(http, &call)
+            execute_call(http, &call)
         });
         Reply {
             id: call.id,
@@ -62,9 +63,9 @@ impl Client {
         }
     }
 
-    /// Makes calls go to the first endpoint again, if they have left it and it has recovered.
-    /// Blocks like [`call`](Self::call), and delays no other call. It reads below the prefix of the
-    /// options.
+    /// Makes calls go to the first endpoint again, if they have moved to another endpoint and the
+    /// first has recovered. Blocks like [`call`](Self::call), and delays no other call. The check
+    /// is a read below the prefix of the options.
     ///
     /// # Errors
     ///
@@ -79,9 +80,10 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// If one of the two does not answer, or etcd refuses, as it does for users other than root.
+    /// If the leader or the preferred member does not answer, or etcd refuses, as it does for users
+    /// other than root.
     pub fn hand_over_leadership(&self) -> Result<bool> {
-        let Some(endpoint) = &self.0.options.leader else {
+        let Some(endpoint) = &self.0.options.preferred_leader else {
             return Ok(false);
         };
         self.with_connection(|http| leader::hand_over(http, endpoint))
@@ -103,7 +105,7 @@ impl Client {
         self.with_connection(|http| {
             let list = serde_json::json!({"action": "GET"});
             let alarms =
-                http.send_unless(Refusal::Forbidden, "maintenance/alarm", &list, Again::Yes)?;
+                http.send_unless(Refusal::Forbidden, "maintenance/alarm", &list, Retry::Yes)?;
             let alarms = alarms.and_then(|alarms| serde_json::from_value::<Alarms>(alarms).ok());
             Ok(alarms
                 .and_then(|alarms| alarms.warning())
@@ -113,42 +115,52 @@ impl Client {
                         leader::absent_members(http)
                     })
                 })
-                .or_else(|| self.expiry_warning(expiry::NOTICE)))
+                .or_else(|| self.expiry_warning(expiry::WARNING_PERIOD)))
         })
     }
 
     fn expiry_warning(&self, notice: SignedDuration) -> Option<String> {
-        let EtcdOptions { ca, client, .. } = &self.0.options;
+        let EtcdOptions {
+            ca_pem: ca,
+            client_identity: client,
+            ..
+        } = &self.0.options;
         let client = client.as_ref().map(|(certificate, _)| &certificate[..]);
         expiry::warning(ca.as_deref(), client, Timestamp::now(), notice)
     }
 
-    /// A member takes far longer to list its metrics than for any other request, so they are read only if its size
-    /// has changed, or while they warn.
+    /// Warns if the database is near its quota. A member takes far longer to list its metrics than
+    /// for any other request, so they are read only if the database's size has changed, or while
+    /// the warning lasts.
     fn quota_warning(&self, http: &mut Http) -> Option<String> {
-        let last = || self.0.quota.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_size = || {
+            self.0
+                .last_uncritical_size
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
         let status = http.send_unless(
             Refusal::Forbidden,
             "maintenance/status",
             &serde_json::json!({}),
-            Again::Yes,
+            Retry::Yes,
         );
         let size = status
             .ok()?
-            .and_then(|status| serde_json::from_value::<Size>(status).ok());
-        if size.is_some() && *last() == size {
+            .and_then(|status| serde_json::from_value::<DatabaseSize>(status).ok());
+        if size.is_some() && *last_size() == size {
             return None;
         }
         let warning = quota_warning(&http.metrics()?);
-        *last() = size.filter(|_| warning.is_none());
+        *last_size() = size.filter(|_| warning.is_none());
         warning
     }
 
     fn with_connection<T>(&self, work: impl FnOnce(&mut Http) -> Result<T>) -> Result<T> {
-        let idle = self.idle().pop();
+        let idle = self.idle_connections().pop();
         let mut http = idle.map_or_else(|| Http::new(self.0.options.clone()), Ok)?;
         let result = work(&mut http);
-        self.idle().push(http);
+        self.idle_connections().push(http);
         // Members whose certificates have expired cannot reach each other, and answer no client.
         result.map_err(|error| match self.expiry_warning(SignedDuration::ZERO) {
             Some(expired) => error.with_note(&expired),
@@ -165,68 +177,71 @@ impl Client {
         Ok(())
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<Http>> {
-        self.0.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    fn idle_connections(&self) -> MutexGuard<'_, Vec<Http>> {
+        self.0
+            .idle_connections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn execute(http: &mut Http, call: &Call) -> Result<Response> {
+fn execute_call(http: &mut Http, call: &Call) -> Result<Response> {
     match &call.command {
         Command::Grant(length) => {
             let request = Lease {
-                id: Int(0),
-                ttl: Int(length.as_secs().max(1)),
+                id: GatewayInt(0),
+                ttl: GatewayInt(length.as_secs().max(1)),
             };
-            exchange(http, "lease/grant", &request, Again::Yes, |lease: Lease| {
+            send_and_convert(http, "lease/grant", &request, Retry::Yes, |lease: Lease| {
                 let length = Duration::from_secs(lease.ttl.0);
                 (lease.id.0 != 0).then_some(Response::Granted(LeaseId(lease.id.0 as i64), length))
             })
         }
         Command::KeepAlive(id) => {
             let request = Lease {
-                id: Int(id.0 as u64),
-                ttl: Int(0),
+                id: GatewayInt(id.0 as u64),
+                ttl: GatewayInt(0),
             };
-            exchange(
+            send_and_convert(
                 http,
                 "lease/keepalive",
                 &request,
-                Again::Yes,
+                Retry::Yes,
                 |kept: Streamed<Lease>| {
                     Some(match kept.result.ttl {
-                        Int(0) => Response::NoSuchLease,
+                        GatewayInt(0) => Response::NoSuchLease,
                         _ => Response::KeptAlive,
                     })
                 },
             )
         }
-        Command::Read(read, first) => {
-            let request = Txn::read(&call.prefix, *read, first.as_ref());
-            exchange(http, "kv/txn", &request, Again::Yes, |done: TxnResponse| {
+        Command::Read(read, preceding_operation) => {
+            let request = Txn::read(&call.prefix, *read, preceding_operation.as_ref());
+            send_and_convert(http, "kv/txn", &request, Retry::Yes, |done: TxnResponse| {
                 done.into_listing(&call.prefix)
             })
         }
         Command::Write(changes) => {
             let guarded = changes.iter().any(|change| change.guard.is_some());
-            let again = if guarded { Again::No } else { Again::Yes };
+            let retry = if guarded { Retry::No } else { Retry::Yes };
             let request = Txn::write(&call.prefix, changes);
-            exchange(http, "kv/txn", &request, again, |done: TxnResponse| {
+            send_and_convert(http, "kv/txn", &request, retry, |done: TxnResponse| {
                 done.into_written(changes.len())
             })
         }
     }
 }
 
-fn exchange<R: DeserializeOwned>(
+fn send_and_convert<R: DeserializeOwned>(
     http: &mut Http,
     path: &str,
     request: &impl Serialize,
-    again: Again,
+    retry: Retry,
     convert: impl FnOnce(R) -> Option<Response>,
 ) -> Result<Response> {
     let malformed = |why: String| Error::new(ErrorKind::Malformed, format!("etcd, {path}"), why);
     let body = serde_json::to_value(request).map_err(|error| malformed(error.to_string()))?;
-    let Some(response) = http.send_unless(Refusal::NoSuchLease, path, &body, again)? else {
+    let Some(response) = http.send_unless(Refusal::NoSuchLease, path, &body, retry)? else {
         return Ok(Response::NoSuchLease);
     };
     let response =

@@ -6,7 +6,8 @@ use jiff::{SignedDuration, Timestamp};
 use ureq::tls::{PemItem, parse_pem};
 use yasna::Tag;
 
-pub(super) const NOTICE: SignedDuration = SignedDuration::from_hours(30 * 24);
+/// How long before a certificate expires the warning begins.
+pub(super) const WARNING_PERIOD: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 /// The end of a certificate's validity: RFC 5280, section 4.1.
 fn not_after(der: &[u8]) -> Option<Timestamp> {
@@ -31,23 +32,26 @@ fn not_after(der: &[u8]) -> Option<Timestamp> {
     TimeZone::UTC.to_timestamp(time).ok()
 }
 
-fn ends(pem: &[u8]) -> impl Iterator<Item = Timestamp> {
+fn expiry_times(pem: &[u8]) -> impl Iterator<Item = Timestamp> {
     parse_pem(pem).filter_map(|item| match item {
         Ok(PemItem::Certificate(certificate)) => not_after(certificate.der()),
         _ => None,
     })
 }
 
-/// Each certificate of the client's chain must be valid, and one of the CAs, for at least `notice`.
+/// Warns unless each certificate of the client's chain, and at least one of the CAs, stays valid
+/// for `notice`.
 pub(super) fn warning(
     ca: Option<&[u8]>,
     client: Option<&[u8]>,
     now: Timestamp,
     notice: SignedDuration,
 ) -> Option<String> {
-    let ca = ca.and_then(|pem| ends(pem).max()).map(|end| (end, "CA"));
+    let ca = ca
+        .and_then(|pem| expiry_times(pem).max())
+        .map(|end| (end, "CA"));
     let client = client
-        .and_then(|pem| ends(pem).min())
+        .and_then(|pem| expiry_times(pem).min())
         .map(|end| (end, "client"));
     let (end, whose) = ca.into_iter().chain(client).min()?;
     let verb = if end < now { "expired" } else { "expires" };
@@ -64,7 +68,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    fn until(year: i32) -> String {
+    fn certificate_expiring_in(year: i32) -> String {
         let mut params = rcgen::CertificateParams::default();
         params.not_after = rcgen::date_time_ymd(year, 3, 1);
         params
@@ -75,22 +79,28 @@ mod tests {
 
     #[test]
     fn a_warning_begins_thirty_days_before_the_first_expiry() {
-        let said = |ca: &str, client: &str, day: &str| {
+        let warning_on = |ca: &str, client: &str, day: &str| {
             let now = format!("{day}T00:00:00Z").parse().unwrap();
-            warning(Some(ca.as_bytes()), Some(client.as_bytes()), now, NOTICE).unwrap_or_default()
+            warning(
+                Some(ca.as_bytes()),
+                Some(client.as_bytes()),
+                now,
+                WARNING_PERIOD,
+            )
+            .unwrap_or_default()
         };
-        // From 2050 on, the time has another format.
-        let (early, late) = (until(2031), until(2060));
-        assert_eq!(said(&late, &early, "2031-01-29"), "");
+        // From 2050 on, a certificate stores its times with a four-digit year.
+        let (early, late) = (certificate_expiring_in(2031), certificate_expiring_in(2060));
+        assert_eq!(warning_on(&late, &early, "2031-01-29"), "");
         assert!(
-            said(&late, &early, "2031-01-31")
+            warning_on(&late, &early, "2031-01-31")
                 .contains("client certificate for etcd expires on 2031-03-01")
         );
         assert!(
-            said(&early, &late, "2031-03-02")
+            warning_on(&early, &late, "2031-03-02")
                 .contains("CA certificate for etcd expired on 2031-03-01")
         );
-        assert_eq!(said(&(early + &late), &late, "2059-01-01"), "");
-        assert!(said("no PEM", &late, "2060-02-20").contains("2060-03-01"));
+        assert_eq!(warning_on(&(early + &late), &late, "2059-01-01"), "");
+        assert!(warning_on("no PEM", &late, "2060-02-20").contains("2060-03-01"));
     }
 }

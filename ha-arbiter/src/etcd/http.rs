@@ -1,5 +1,16 @@
-//! Sends one request to one of several endpoints, within a deadline, and checks
-//! the cluster's identity and revision in the answer.
+//! Sends one request to one of several endpoints, within a deadline, and checks the cluster's
+//! identity and revision in the answer.
+//!
+//! # Invariants
+//!
+//! A request with `Retry::No` goes to another endpoint only if the previous endpoint has certainly
+//! not executed it. A repeated compare-and-swap would fail because of its own first attempt, and
+//! the caller would believe that nothing was changed.
+//!
+//! `send_checked` refuses a response from another cluster, and a transaction whose revision is
+//! older than one seen before. Once it has seen such a revision it refuses every request, because a
+//! restored record may name a node with old data. The other `send` functions make no such check, so
+//! their callers must check any record themselves.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,47 +22,51 @@ use ureq::Agent;
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 use ureq::unversioned::transport::DefaultConnector;
 
-use super::names::Names;
+use super::names::AddressCache;
 use super::refusal::Refusal;
-use super::wire::{encode, number};
+use super::wire::{encode_base64, parse_u64};
 use super::{EtcdOptions, Known};
 use crate::error::{Error, ErrorKind, Result};
 
 /// The largest response, in bytes.
-const MAX_RESPONSE: u64 = 64 << 20;
-/// Outlasts the time between two checks of the other members, which would each need a TLS handshake otherwise.
-const IDLE_CONNECTION: Duration = Duration::from_secs(45);
+const MAX_RESPONSE_BYTES: u64 = 64 << 20;
+/// How long an idle connection is kept. It outlasts the time between two checks of the other
+/// members, which would each need a TLS handshake otherwise.
+const MAX_IDLE_TIME: Duration = Duration::from_secs(45);
 
 /// Whether a request with an unknown result may be repeated at another
 /// endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Again {
+pub(super) enum Retry {
     Yes,
-    /// It changes something after a comparison: the second time the comparison
-    /// would fail because of the first.
+    /// The request must not be repeated, for example a compare-and-swap, whose second attempt would
+    /// fail because of the first.
     No,
 }
 
+/// A connection to an etcd cluster, which moves to the next endpoint when a member fails.
 pub(super) struct Http {
     agent: Agent,
-    names: Names,
+    address_cache: AddressCache,
     endpoints: Vec<String>,
-    /// The endpoint that answered last.
-    at: usize,
-    /// The one to ask first, for this connection and others.
-    first: Arc<AtomicUsize>,
+    /// The index of the endpoint that this connection is using.
+    endpoint_index: usize,
+    /// The index of the endpoint to try first, shared with the other connections from the same
+    /// options.
+    first_endpoint: Arc<AtomicUsize>,
     user: Option<(String, String)>,
     token: Option<String>,
     /// There is a user, but etcd's authentication was disabled at the last login.
-    anonymous: bool,
+    auth_disabled: bool,
     known: Option<Known>,
-    /// What is put into a restored etcd, once, for the nodes that cannot tell.
-    pub(super) warning: Option<Value>,
+    /// The put request that marks etcd as restored, for the nodes that cannot detect the restore
+    /// themselves. It is cleared once it has been sent.
+    pub(super) restore_marker: Option<Value>,
     /// A write without effect, which sends a transaction through etcd's log.
-    pub(super) barrier: Option<Value>,
+    pub(super) barrier_operation: Option<Value>,
 }
 
-/// Without password, token and key.
+/// Omits the password, the token and the key, so that they cannot reach a log.
 impl fmt::Debug for Http {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Http")
@@ -62,11 +77,11 @@ impl fmt::Debug for Http {
 }
 
 /// Why there is no usable answer.
-enum Failure {
+enum RequestFailure {
     /// The request did not arrive.
     NotSent(String),
-    /// It may have been carried out.
-    Unknown(String),
+    /// The request may have been executed, but no usable response arrived.
+    OutcomeUnknown(String),
     /// One side refuses the other's certificate.
     Certificate(String),
     /// etcd refuses the request, with this message.
@@ -75,55 +90,56 @@ enum Failure {
 
 impl Http {
     pub(super) fn new(options: EtcdOptions) -> Result<Self> {
-        let wrong = |object: &str, why: String| Error::new(ErrorKind::Config, object, why);
+        let config_error = |object: &str, why: String| Error::new(ErrorKind::Config, object, why);
         let endpoints: Vec<String> = options
             .endpoints
             .iter()
             .map(|endpoint| endpoint.trim_end_matches('/').to_owned())
             .collect();
         if endpoints.is_empty() {
-            return Err(wrong("etcd", "no endpoint is given".to_owned()));
+            return Err(config_error("etcd", "no endpoint is given".to_owned()));
         }
         for endpoint in &without_logins(&endpoints) {
-            let secret = endpoint.starts_with("https://");
-            if !secret && !endpoint.starts_with("http://") {
-                return Err(wrong(
+            let is_https = endpoint.starts_with("https://");
+            if !is_https && !endpoint.starts_with("http://") {
+                return Err(config_error(
                     endpoint,
                     "an endpoint must begin with https:// or http://".to_owned(),
                 ));
             }
-            if secret && options.ca.is_none() {
+            if is_https && options.ca_pem.is_none() {
                 let why =
                     "https needs the CA certificate that signed etcd's certificate".to_owned();
-                return Err(wrong(endpoint, why));
+                return Err(config_error(endpoint, why));
             }
         }
         let mut config = Agent::config_builder()
             .timeout_global(Some(options.deadline))
-            .max_idle_age(IDLE_CONNECTION)
+            .max_idle_age(MAX_IDLE_TIME)
             .http_status_as_error(false)
             .max_redirects(0)
             .proxy(None);
-        if let Some(ca) = &options.ca {
+        if let Some(ca) = &options.ca_pem {
             #[allow(
                 deprecated,
                 reason = "what others want for keeping secrets for decades takes minutes to build"
             )]
             let mut provider = rustls::crypto::ring::default_provider();
-            // The first one is offered, and etcd has no fast code for P-384.
+            // rustls offers a key for the first group, so X25519 goes first: etcd has no fast code
+            // for P-384.
             provider
                 .kx_groups
                 .sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
             let mut tls = TlsConfig::builder()
                 .unversioned_rustls_crypto_provider(Arc::new(provider))
-                .root_certs(RootCerts::new_with_certs(&certificates(
+                .root_certs(RootCerts::new_with_certs(&parse_certificates(
                     "the CA certificate",
                     ca,
                 )?));
-            if let Some((certificate, key)) = &options.client {
-                let chain = certificates("the client's certificate", certificate)?;
+            if let Some((certificate, key)) = &options.client_identity {
+                let chain = parse_certificates("the client's certificate", certificate)?;
                 let key = PrivateKey::from_pem(key)
-                    .map_err(|error| wrong("the client's key", error.to_string()))?;
+                    .map_err(|error| config_error("the client's key", error.to_string()))?;
                 tls = tls.client_cert(Some(ClientCert::new_with_certs(&chain, key)));
             }
             config = config.tls_config(tls.build());
@@ -132,18 +148,18 @@ impl Http {
             agent: Agent::with_parts(
                 config.build(),
                 DefaultConnector::default(),
-                options.names.clone(),
+                options.address_cache.clone(),
             ),
-            names: options.names,
+            address_cache: options.address_cache,
             endpoints,
-            at: 0,
-            first: options.first,
+            endpoint_index: 0,
+            first_endpoint: options.first_endpoint,
             user: options.user,
             token: None,
-            anonymous: false,
-            barrier: None,
+            auth_disabled: false,
+            barrier_operation: None,
             known: options.known,
-            warning: None,
+            restore_marker: None,
         })
     }
 
@@ -156,22 +172,22 @@ impl Http {
     }
 
     /// Sends a request, and checks the cluster's identity and revision in the response.
-    pub(super) fn post(&mut self, path: &str, body: &Value, again: Again) -> Result<Value> {
-        self.not_restored()?;
-        let mut answer = self.send(path, body, again)?;
+    pub(super) fn send_checked(&mut self, path: &str, body: &Value, retry: Retry) -> Result<Value> {
+        self.refuse_if_restored()?;
+        let mut answer = self.send(path, body, retry)?;
         let newest = self.known.map_or(0, |known| known.revision);
         // A read can be stale in etcd before 3.4.42, 3.5.28 and 3.6.9, but a write cannot.
         if path == "kv/txn"
-            && again == Again::Yes
-            && number(&answer["header"]["revision"])? < newest
+            && retry == Retry::Yes
+            && parse_u64(&answer["header"]["revision"])? < newest
         {
             let mut body = body.clone();
             if let Some(operations) = body["success"].as_array_mut() {
-                operations.extend(self.barrier.clone());
+                operations.extend(self.barrier_operation.clone());
             }
-            answer = self.send(path, &body, again)?;
+            answer = self.send(path, &body, retry)?;
         }
-        self.check(path, answer)
+        self.check_cluster(path, answer)
     }
 
     pub(super) fn endpoints(&self) -> &[String] {
@@ -188,32 +204,36 @@ impl Http {
             let text = self.get(endpoint, "version")?;
             serde_json::from_str(&text)
                 .map(|versions: Versions| versions.etcdserver)
-                .map_err(|error| Failure::Unknown(format!("no version in its response: {error}")))
+                .map_err(|error| {
+                    RequestFailure::OutcomeUnknown(format!("no version in its response: {error}"))
+                })
         };
         let endpoints = self.endpoints.iter();
         endpoints
-            .map(|at| {
+            .map(|endpoint| {
                 (
-                    without_login(at),
-                    version(at).map_err(|failure| failure.into_error(at)),
+                    without_login(endpoint),
+                    version(endpoint).map_err(|failure| failure.into_error(endpoint)),
                 )
             })
             .collect()
     }
 
-    fn get(&self, endpoint: &str, path: &str) -> std::result::Result<String, Failure> {
+    fn get(&self, endpoint: &str, path: &str) -> std::result::Result<String, RequestFailure> {
         let response = self.agent.get(format!("{endpoint}/{path}")).call();
         response
             .and_then(|mut response| {
                 let body = response.body_mut().with_config();
-                body.limit(MAX_RESPONSE).read_to_string()
+                body.limit(MAX_RESPONSE_BYTES).read_to_string()
             })
-            .map_err(|error| failure(endpoint, error))
+            .map_err(|error| classify_transport_error(endpoint, error))
     }
 
     /// The metrics of the member that answered last, if it serves them.
     pub(super) fn metrics(&self) -> Option<String> {
-        let endpoint = self.endpoints.get(self.first.load(Ordering::Relaxed))?;
+        let endpoint = self
+            .endpoints
+            .get(self.first_endpoint.load(Ordering::Relaxed))?;
         self.get(endpoint, "metrics").ok()
     }
 
@@ -221,12 +241,12 @@ impl Http {
     /// 3.5.28 and 3.6.9 on.
     pub(super) fn voters(&mut self) -> Result<Option<usize>> {
         const PATH: &str = "cluster/member/list";
-        self.not_restored()?;
-        let Some(listed) = self.send_unless(Refusal::Forbidden, PATH, &json!({}), Again::Yes)?
+        self.refuse_if_restored()?;
+        let Some(listed) = self.send_unless(Refusal::Forbidden, PATH, &json!({}), Retry::Yes)?
         else {
             return Ok(None);
         };
-        let listed = self.check(PATH, listed)?;
+        let listed = self.check_cluster(PATH, listed)?;
         let all = listed["members"].as_array().into_iter().flatten();
         Ok(Some(
             all.filter(|member| member["isLearner"] != true).count(),
@@ -236,34 +256,36 @@ impl Http {
     /// Goes back to the first endpoint if it answers a linearizable read of `key`, for the same
     /// cluster as the endpoint in use.
     pub(super) fn return_to_first(&mut self, key: &str) -> Result<()> {
-        if self.first.load(Ordering::Relaxed) == 0 {
+        if self.first_endpoint.load(Ordering::Relaxed) == 0 {
             return Ok(());
         }
-        let body = json!({"key": encode(key), "count_only": true});
-        let cluster = |answer: Value| number(&answer["header"]["cluster_id"]);
-        let known = cluster(self.send("kv/range", &body, Again::Yes)?)?;
+        let body = json!({"key": encode_base64(key), "count_only": true});
+        let cluster = |answer: Value| parse_u64(&answer["header"]["cluster_id"]);
+        let known = cluster(self.send("kv/range", &body, Retry::Yes)?)?;
         let endpoint = &self.endpoints[0];
-        let answer = self.ask(endpoint, "kv/range", &body).map_err(|failure| {
-            self.names.doubt(endpoint);
-            failure.into_error(endpoint)
-        })?;
+        let answer = self
+            .post_to_endpoint(endpoint, "kv/range", &body)
+            .map_err(|failure| {
+                self.address_cache.mark_for_lookup(endpoint);
+                failure.into_error(endpoint)
+            })?;
         let found = cluster(answer)?;
         if found != known {
-            return Err(other_cluster(without_login(endpoint), found, known));
+            return Err(other_cluster_error(without_login(endpoint), found, known));
         }
-        self.first.store(0, Ordering::Relaxed);
+        self.first_endpoint.store(0, Ordering::Relaxed);
         Ok(())
     }
 
     /// Sends a request to the endpoint that answered last, and to the others if that is harmless.
-    pub(super) fn send(&mut self, path: &str, body: &Value, again: Again) -> Result<Value> {
-        self.send_as_user(path, body, again)
+    pub(super) fn send(&mut self, path: &str, body: &Value, retry: Retry) -> Result<Value> {
+        self.send_as_user(path, body, retry)
             .map_err(|(endpoint, failure)| failure.into_error(&endpoint))
     }
 
     /// Sends a request to one endpoint, with the present login.
     pub(super) fn send_to(&self, endpoint: &str, path: &str, body: &Value) -> Result<Value> {
-        self.ask(endpoint.trim_end_matches('/'), path, body)
+        self.post_to_endpoint(endpoint.trim_end_matches('/'), path, body)
             .map_err(|failure| failure.into_error(endpoint))
     }
 
@@ -273,11 +295,11 @@ impl Http {
         expected: Refusal,
         path: &str,
         body: &Value,
-        again: Again,
+        retry: Retry,
     ) -> Result<Option<Value>> {
-        match self.send_as_user(path, body, again) {
+        match self.send_as_user(path, body, retry) {
             Ok(answer) => Ok(Some(answer)),
-            Err((_, Failure::Refused(refusal, _))) if refusal == expected => Ok(None),
+            Err((_, RequestFailure::Refused(refusal, _))) if refusal == expected => Ok(None),
             Err((endpoint, failure)) => Err(failure.into_error(&endpoint)),
         }
     }
@@ -286,84 +308,96 @@ impl Http {
         &mut self,
         path: &str,
         body: &Value,
-        again: Again,
-    ) -> Result<Value, (String, Failure)> {
-        if self.token.is_none() && !self.anonymous {
+        retry: Retry,
+    ) -> Result<Value, (String, RequestFailure)> {
+        if self.token.is_none() && !self.auth_disabled {
             self.log_in()?;
         }
-        match self.try_all(path, body, again) {
-            Err((_, Failure::Refused(Refusal::LoginNeeded, _))) if self.user.is_some() => {
+        match self.try_endpoints(path, body, retry) {
+            Err((_, RequestFailure::Refused(Refusal::LoginNeeded, _))) if self.user.is_some() => {
                 self.log_in()?;
-                self.try_all(path, body, again)
+                self.try_endpoints(path, body, retry)
             }
             result => result,
         }
     }
 
-    fn log_in(&mut self) -> Result<(), (String, Failure)> {
+    fn log_in(&mut self) -> Result<(), (String, RequestFailure)> {
         let Some((name, password)) = &self.user else {
             return Ok(());
         };
-        (self.token, self.anonymous) = (None, false);
+        (self.token, self.auth_disabled) = (None, false);
         let body = json!({"name": name, "password": password});
-        match self.try_all("auth/authenticate", &body, Again::Yes) {
-            Err((_, Failure::Refused(Refusal::AuthDisabled, _))) => self.anonymous = true,
+        match self.try_endpoints("auth/authenticate", &body, Retry::Yes) {
+            Err((_, RequestFailure::Refused(Refusal::AuthDisabled, _))) => {
+                self.auth_disabled = true
+            }
             answer => self.token = answer?["token"].as_str().map(str::to_owned),
         }
         Ok(())
     }
 
-    fn try_all(
+    fn try_endpoints(
         &mut self,
         path: &str,
         body: &Value,
-        again: Again,
-    ) -> Result<Value, (String, Failure)> {
+        retry: Retry,
+    ) -> Result<Value, (String, RequestFailure)> {
         let mut result = None;
-        self.at = self.first.load(Ordering::Relaxed);
+        self.endpoint_index = self.first_endpoint.load(Ordering::Relaxed);
         for _ in 0..self.endpoints.len() {
-            let endpoint = self.endpoints[self.at].clone();
-            let failure = match self.ask(&endpoint, path, body) {
+            let endpoint = self.endpoints[self.endpoint_index].clone();
+            let failure = match self.post_to_endpoint(&endpoint, path, body) {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             };
-            let next = match &failure {
-                Failure::NotSent(_)
-                | Failure::Certificate(_)
-                | Failure::Refused(Refusal::NotServing, _) => true,
-                Failure::Unknown(_) | Failure::Refused(Refusal::MemberFailed, _) => {
-                    again == Again::Yes
-                }
-                // Every member would say the same.
-                Failure::Refused(..) => return Err((endpoint, failure)),
+            let may_try_next = match &failure {
+                RequestFailure::NotSent(_)
+                | RequestFailure::Certificate(_)
+                | RequestFailure::Refused(Refusal::NotServing, _) => true,
+                RequestFailure::OutcomeUnknown(_)
+                | RequestFailure::Refused(Refusal::MemberFailed, _) => retry == Retry::Yes,
+                // Every member would refuse the request for the same reason, so no other is tried.
+                RequestFailure::Refused(..) => return Err((endpoint, failure)),
             };
-            self.names.doubt(&endpoint);
-            self.at = (self.at + 1) % self.endpoints.len();
-            self.first.store(self.at, Ordering::Relaxed);
+            self.address_cache.mark_for_lookup(&endpoint);
+            self.endpoint_index = (self.endpoint_index + 1) % self.endpoints.len();
+            self.first_endpoint
+                .store(self.endpoint_index, Ordering::Relaxed);
             result = Some((endpoint, failure));
-            if !next {
+            if !may_try_next {
                 break;
             }
         }
-        Err(result.unwrap_or_else(|| (String::new(), Failure::NotSent("no endpoint".to_owned()))))
+        Err(result.unwrap_or_else(|| {
+            (
+                String::new(),
+                RequestFailure::NotSent("no endpoint".to_owned()),
+            )
+        }))
     }
 
-    fn ask(&self, endpoint: &str, path: &str, body: &Value) -> Result<Value, Failure> {
+    fn post_to_endpoint(
+        &self,
+        endpoint: &str,
+        path: &str,
+        body: &Value,
+    ) -> Result<Value, RequestFailure> {
         let mut request = self.agent.post(format!("{endpoint}/v3/{path}"));
         if let Some(token) = &self.token {
             request = request.header("Authorization", token);
         }
         let mut response = request
             .send(body.to_string())
-            .map_err(|error| failure(endpoint, error))?;
+            .map_err(|error| classify_transport_error(endpoint, error))?;
         let status = response.status();
         let text = response
             .body_mut()
             .with_config()
-            .limit(MAX_RESPONSE)
+            .limit(MAX_RESPONSE_BYTES)
             .read_to_string()
-            .map_err(|error| failure(endpoint, error))?;
-        // A stream answers in lines; only the first one is needed.
+            .map_err(|error| classify_transport_error(endpoint, error))?;
+        // A streaming call returns one JSON response per line, and only the first is needed.
         let first = text.lines().next().unwrap_or_default();
         let answer: Value = serde_json::from_str(first).map_err(|_| {
             let excerpt: String = first
@@ -372,9 +406,9 @@ impl Http {
                 .take(200)
                 .collect();
             let why = format!("HTTP status {status} without an etcd response: {excerpt:?}");
-            match Refusal::of_plain_text(first) {
-                Some(refusal) => Failure::Refused(refusal, excerpt),
-                None => Failure::Unknown(why),
+            match Refusal::from_plain_text(first) {
+                Some(refusal) => RequestFailure::Refused(refusal, excerpt),
+                None => RequestFailure::OutcomeUnknown(why),
             }
         })?;
         let error = if answer["error"].is_object() {
@@ -389,60 +423,64 @@ impl Http {
             .iter()
             .find_map(|name| error[*name].as_u64())
             .unwrap_or(2);
-        let said = ["message", "error"]
+        let message = ["message", "error"]
             .iter()
             .find_map(|name| error[*name].as_str())
             .unwrap_or("no reason given");
-        Err(Failure::Refused(Refusal::new(code, said), said.to_owned()))
+        Err(RequestFailure::Refused(
+            Refusal::new(code, message),
+            message.to_owned(),
+        ))
     }
 
-    /// Refuses another cluster, and an older state of this one.
-    fn check(&mut self, path: &str, answer: Value) -> Result<Value> {
+    /// Refuses a response from another etcd cluster, or from an older state of the known cluster.
+    fn check_cluster(&mut self, path: &str, answer: Value) -> Result<Value> {
         let header = match &answer["header"] {
             Value::Null => &answer["result"]["header"],
             header => header,
         };
-        let now = Known {
-            cluster: number(&header["cluster_id"])?,
-            revision: number(&header["revision"])?,
+        let found = Known {
+            cluster: parse_u64(&header["cluster_id"])?,
+            revision: parse_u64(&header["revision"])?,
             ..Known::default()
         };
-        let known = *self.known.get_or_insert(now);
-        if now.cluster != known.cluster {
-            let endpoint = without_login(&self.endpoints[self.at]);
-            return Err(other_cluster(endpoint, now.cluster, known.cluster));
+        let known = *self.known.get_or_insert(found);
+        if found.cluster != known.cluster {
+            let endpoint = without_login(&self.endpoints[self.endpoint_index]);
+            return Err(other_cluster_error(endpoint, found.cluster, known.cluster));
         }
         // Only results that a majority has confirmed have the newest revision.
-        let restored = path == "kv/txn" && now.revision < known.revision;
-        self.learn(Known { restored, ..now });
-        self.not_restored()?;
+        let restored = path == "kv/txn" && found.revision < known.revision;
+        self.learn(Known { restored, ..found });
+        self.refuse_if_restored()?;
         Ok(answer)
     }
 
-    /// Refuses a record that is older than one that was seen before.
+    /// Refuses a record whose `revision` is older than that of a record seen before.
     pub(super) fn check_record(&mut self, revision: u64) -> Result<()> {
         if let Some(known) = &mut self.known {
             known.restored |= revision < known.record;
             known.record = known.record.max(revision);
         }
-        self.not_restored()
+        self.refuse_if_restored()
     }
 
-    fn not_restored(&mut self) -> Result<()> {
+    /// Fails if etcd is known to be restored, after trying to leave the marker for the other nodes.
+    fn refuse_if_restored(&mut self) -> Result<()> {
         if !self.known.is_some_and(|known| known.restored) {
             return Ok(());
         }
-        if let Some(put) = self.warning.take()
-            && self.send("kv/put", &put, Again::Yes).is_err()
+        if let Some(put) = self.restore_marker.take()
+            && self.send("kv/put", &put, Retry::Yes).is_err()
         {
-            self.warning = Some(put);
+            self.restore_marker = Some(put);
         }
-        Err(restored())
+        Err(restored_error())
     }
 }
 
 /// The refusal of another etcd cluster than the known one.
-pub(super) fn other_cluster(object: impl Into<String>, found: u64, known: u64) -> Error {
+pub(super) fn other_cluster_error(object: impl Into<String>, found: u64, known: u64) -> Error {
     let why = format!(
         "it belongs to the cluster {found:x}, not to {known:x} as before: correct the endpoints; if \
          etcd was rebuilt, stop the resource and run `failover-agent forget` on all nodes"
@@ -451,13 +489,13 @@ pub(super) fn other_cluster(object: impl Into<String>, found: u64, known: u64) -
 }
 
 /// The refusal of an etcd whose revisions went back.
-pub(super) fn restored() -> Error {
+pub(super) fn restored_error() -> Error {
     let why = "its revisions went back: it was restored from a backup, and its record may name a node with old data; stop \
                the agents on all nodes, run `failover-agent forget` on each, and start them again";
     Error::new(ErrorKind::Unfit, "etcd", why)
 }
 
-/// An endpoint for messages: it may contain a user and a password.
+/// Masks the user and the password that an endpoint may contain, so that it can appear in messages.
 fn without_login(endpoint: &str) -> String {
     let Some((login, host)) = endpoint.rsplit_once('@') else {
         return endpoint.to_owned();
@@ -470,16 +508,18 @@ pub(super) fn without_logins(endpoints: &[String]) -> Vec<String> {
     endpoints.iter().map(|e| without_login(e)).collect()
 }
 
-/// What a failed connection means for the request.
-fn failure(endpoint: &str, error: ureq::Error) -> Failure {
+/// Classifies a connection error by whether the request can have reached etcd.
+fn classify_transport_error(endpoint: &str, error: ureq::Error) -> RequestFailure {
     use std::io::ErrorKind as Io;
     let text = error.to_string();
     match error {
-        ureq::Error::Rustls(_) | ureq::Error::Tls(_) => Failure::Certificate(text),
+        ureq::Error::Rustls(_) | ureq::Error::Tls(_) => RequestFailure::Certificate(text),
         ureq::Error::Io(cause) if cause.get_ref().is_some_and(|of| of.is::<rustls::Error>()) => {
-            Failure::Certificate(text)
+            RequestFailure::Certificate(text)
         }
-        ureq::Error::Io(cause) if cause.kind() == Io::ConnectionRefused => Failure::NotSent(text),
+        ureq::Error::Io(cause) if cause.kind() == Io::ConnectionRefused => {
+            RequestFailure::NotSent(text)
+        }
         // With TLS 1.3 a refused client may find the connection closed before
         // it can read the reason.
         ureq::Error::Io(cause)
@@ -489,29 +529,31 @@ fn failure(endpoint: &str, error: ureq::Error) -> Failure {
                     Io::BrokenPipe | Io::ConnectionReset | Io::ConnectionAborted
                 ) =>
         {
-            Failure::Unknown(format!(
+            RequestFailure::OutcomeUnknown(format!(
                 "{text}; etcd may have rejected the client certificate"
             ))
         }
         ureq::Error::HostNotFound
         | ureq::Error::ConnectionFailed
         | ureq::Error::Timeout(ureq::Timeout::Connect | ureq::Timeout::Resolve) => {
-            Failure::NotSent(text)
+            RequestFailure::NotSent(text)
         }
-        ureq::Error::Timeout(_) => Failure::Unknown("no answer in time".to_owned()),
-        _ => Failure::Unknown(text),
+        ureq::Error::Timeout(_) => RequestFailure::OutcomeUnknown("no answer in time".to_owned()),
+        _ => RequestFailure::OutcomeUnknown(text),
     }
 }
 
-impl Failure {
+impl RequestFailure {
     fn into_error(self, endpoint: &str) -> Error {
         let (kind, why) = match self {
-            Failure::NotSent(why) | Failure::Unknown(why) => (ErrorKind::Silent, why),
-            Failure::Certificate(why) => (
+            RequestFailure::NotSent(why) | RequestFailure::OutcomeUnknown(why) => {
+                (ErrorKind::Silent, why)
+            }
+            RequestFailure::Certificate(why) => (
                 ErrorKind::Denied,
                 format!("TLS certificate rejected: {why}"),
             ),
-            Failure::Refused(refusal, text) => refusal.explain(text),
+            RequestFailure::Refused(refusal, text) => refusal.explain(text),
         };
         let shown = without_login(endpoint);
         Error::new(
@@ -522,18 +564,20 @@ impl Failure {
     }
 }
 
-fn certificates(object: &str, pem: &[u8]) -> Result<Vec<Certificate<'static>>> {
-    let wrong = |why: String| Error::new(ErrorKind::Config, object, why);
+fn parse_certificates(object: &str, pem: &[u8]) -> Result<Vec<Certificate<'static>>> {
+    let config_error = |why: String| Error::new(ErrorKind::Config, object, why);
     let mut found = Vec::new();
     for item in ureq::tls::parse_pem(pem) {
         if let ureq::tls::PemItem::Certificate(certificate) =
-            item.map_err(|error| wrong(error.to_string()))?
+            item.map_err(|error| config_error(error.to_string()))?
         {
             found.push(certificate);
         }
     }
     if found.is_empty() {
-        return Err(wrong("there is no certificate in it (PEM)".to_owned()));
+        return Err(config_error(
+            "there is no certificate in it (PEM)".to_owned(),
+        ));
     }
     Ok(found)
 }

@@ -14,7 +14,7 @@ pub struct InMemory {
     keys: BTreeMap<Arc<str>, Entry>,
     /// The length and the end of each lease.
     leases: BTreeMap<LeaseId, (Duration, Duration)>,
-    granted: i64,
+    last_lease_id: i64,
     revision: u64,
 }
 
@@ -24,10 +24,10 @@ impl InMemory {
         self.expire(now);
         let response = match call.command {
             Command::Grant(length) => {
-                self.granted += 1;
+                self.last_lease_id += 1;
                 self.leases
-                    .insert(LeaseId(self.granted), (length, now + length));
-                Response::Granted(LeaseId(self.granted), length)
+                    .insert(LeaseId(self.last_lease_id), (length, now + length));
+                Response::Granted(LeaseId(self.last_lease_id), length)
             }
             Command::KeepAlive(id) => match self.leases.get_mut(&id) {
                 Some((length, end)) => {
@@ -36,9 +36,9 @@ impl InMemory {
                 }
                 None => Response::NoSuchLease,
             },
-            Command::Read(read, first) => {
-                match self.write(Vec::from_iter(first.map(Change::always))) {
-                    Response::Written(..) => Response::Read(self.list(read.after)),
+            Command::Read(read, preceding_operation) => {
+                match self.write(Vec::from_iter(preceding_operation.map(Change::unguarded))) {
+                    Response::Written(..) => Response::Read(self.list(read.after_revision)),
                     refusal => refusal,
                 }
             }
@@ -68,7 +68,7 @@ impl InMemory {
 
     /// Writes a permanent key below the prefix, or deletes a key.
     pub fn set(&mut self, key: &str, value: Option<&str>) {
-        self.write(vec![Change::always(match value {
+        self.write(vec![Change::unguarded(match value {
             Some(value) => Operation::Put(key.into(), value.into(), None),
             None => Operation::Delete(key.into()),
         })]);
@@ -87,7 +87,7 @@ impl InMemory {
 
     fn write(&mut self, changes: Vec<Change>) -> Response {
         let revision_of = |key| self.keys.get(key).map_or(0, |entry| entry.revision);
-        let held: Vec<bool> = changes
+        let guards_held: Vec<bool> = changes
             .iter()
             .map(|change| {
                 change
@@ -96,7 +96,10 @@ impl InMemory {
                     .is_none_or(|(key, at)| revision_of(key) == *at)
             })
             .collect();
-        let chosen = changes.into_iter().zip(&held).filter(|(_, held)| **held);
+        let chosen = changes
+            .into_iter()
+            .zip(&guards_held)
+            .filter(|(_, held)| **held);
         let operations: Vec<_> = chosen.flat_map(|(change, _)| change.operations).collect();
         let has_expired = |operation: &Operation| matches!(operation, Operation::Put(_, _, Some(id)) if !self.leases.contains_key(id));
         if operations.iter().any(has_expired) {
@@ -117,7 +120,7 @@ impl InMemory {
                 Operation::Delete(key) => self.keys.remove(&key),
             };
         }
-        Response::Written(self.header(), held)
+        Response::Written(self.header(), guards_held)
     }
 
     fn header(&self) -> Header {

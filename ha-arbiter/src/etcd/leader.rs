@@ -1,15 +1,16 @@
-//! etcd's leader: who follows it, and how it passes to a preferred member.
+//! Finds the etcd members that have no leader, and moves the leadership to a preferred member.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::http::{Again, Http};
-use super::wire::number;
+use super::http::{Http, Retry};
+use super::wire::parse_u64;
 use crate::error::Result;
 
-const STATUS: &str = "maintenance/status";
-/// The entries by which the new leader may lag. etcd accepts no write until it has caught up.
-const MAX_LAG: u64 = 100;
+const STATUS_PATH: &str = "maintenance/status";
+/// The number of log entries by which the new leader may lag. etcd accepts no write until the new
+/// leader has caught up.
+const MAX_RAFT_LAG: u64 = 100;
 
 /// A member's status. The gateway writes numbers as text.
 #[derive(Deserialize)]
@@ -27,15 +28,17 @@ struct Header {
 }
 
 impl Status {
-    /// `None` for a member without a leader.
+    /// Parses a status response. Returns `None` for a member without a leader, which omits that
+    /// field.
     fn parse(answer: Value) -> Option<Self> {
         serde_json::from_value(answer).ok()
     }
 }
 
-/// Returns whether the member in use was the leader, and has passed that role to the one at `endpoint`.
+/// Passes the leadership to the member at `endpoint`, if the member in use is the leader. Returns
+/// whether it did.
 pub(super) fn hand_over(http: &mut Http, endpoint: &str) -> Result<bool> {
-    let own = Status::parse(http.send(STATUS, &json!({}), Again::Yes)?);
+    let own = Status::parse(http.send(STATUS_PATH, &json!({}), Retry::Yes)?);
     let Some(own) = own.filter(|own| own.leader == own.header.member_id) else {
         return Ok(false);
     };
@@ -44,30 +47,37 @@ pub(super) fn hand_over(http: &mut Http, endpoint: &str) -> Result<bool> {
             && other.leader == own.leader
             && other.header.member_id != own.leader
     };
-    let Some(next) = Status::parse(http.send_to(endpoint, STATUS, &json!({}))?).filter(follows)
+    let Some(next) =
+        Status::parse(http.send_to(endpoint, STATUS_PATH, &json!({}))?).filter(follows)
     else {
         return Ok(false);
     };
-    if number(&own.raft_index)?.saturating_sub(number(&next.raft_index)?) > MAX_LAG {
+    if parse_u64(&own.raft_index)?.saturating_sub(parse_u64(&next.raft_index)?) > MAX_RAFT_LAG {
         return Ok(false);
     }
     let target = json!({"targetID": next.header.member_id});
-    http.send("maintenance/transfer-leadership", &target, Again::No)?;
+    http.send("maintenance/transfer-leadership", &target, Retry::No)?;
     Ok(true)
 }
 
 /// The endpoints that do not answer, and those that are cut off from a leader that others follow.
 pub(super) fn absent_members(http: &Http) -> Vec<String> {
     // A member may refuse its status to this user. It then counts as present.
-    let has_leader = |at| Some(Status::parse(http.send_to(at, STATUS, &json!({})).ok()?).is_some());
+    let has_leader = |endpoint| {
+        Some(Status::parse(http.send_to(endpoint, STATUS_PATH, &json!({})).ok()?).is_some())
+    };
     let members = http.endpoints().iter().zip(http.versions());
     let members: Vec<_> = members
-        .map(|(at, (name, version))| (name, version.ok().map(|_| has_leader(at))))
+        .map(|(endpoint, (name, version))| (name, version.ok().map(|_| has_leader(endpoint))))
         .collect();
-    let leader_exists = members.iter().any(|(_, it)| *it == Some(Some(true)));
+    let leader_exists = members
+        .iter()
+        .any(|(_, leader_state)| *leader_state == Some(Some(true)));
     members
         .into_iter()
-        .filter(|(_, it)| it.is_none() || (leader_exists && *it == Some(Some(false))))
+        .filter(|(_, leader_state)| {
+            leader_state.is_none() || (leader_exists && *leader_state == Some(Some(false)))
+        })
         .map(|(name, _)| name)
         .collect()
 }

@@ -3,19 +3,19 @@
 use serde_json::json;
 
 use super::EtcdOptions;
-use super::http::{Again, Http};
-use super::wire::{encode, number};
+use super::http::{Http, Retry};
+use super::wire::{encode_base64, parse_u64};
 use crate::error::Result;
 
 /// A member of an etcd cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Member {
-    /// Its id.
+    /// The id that etcd has assigned to the member.
     pub id: u64,
-    /// Where the other members reach it.
+    /// The URL at which the other members reach this member.
     pub peer_url: String,
-    /// It does not vote yet.
+    /// The member is a learner, which does not vote yet.
     pub is_learner: bool,
 }
 
@@ -39,16 +39,17 @@ impl Membership {
     ///
     /// Unless an endpoint belongs to a majority.
     pub fn list(&mut self) -> Result<Vec<Member>> {
-        // The list itself needs no majority, and may lag behind.
+        // A member lists the others even without a majority, and its list may lag behind. This read
+        // fails unless the endpoint belongs to a majority.
         self.0.send(
             "kv/range",
-            &json!({"key": encode("/"), "count_only": true}),
-            Again::Yes,
+            &json!({"key": encode_base64("/"), "count_only": true}),
+            Retry::Yes,
         )?;
-        let listed = self.0.send("cluster/member/list", &json!({}), Again::Yes)?;
+        let listed = self.0.send("cluster/member/list", &json!({}), Retry::Yes)?;
         let member = |member: &serde_json::Value| {
             Ok(Member {
-                id: number(&member["ID"])?,
+                id: parse_u64(&member["ID"])?,
                 peer_url: member["peerURLs"][0]
                     .as_str()
                     .unwrap_or_default()
@@ -74,7 +75,7 @@ impl Membership {
             .send(
                 "cluster/member/add",
                 &json!({"peerURLs": [peer_url]}),
-                Again::No,
+                Retry::No,
             )
             .map(drop)
     }
@@ -88,7 +89,7 @@ impl Membership {
     pub fn add_learner(&mut self, peer_url: &str) -> Result<()> {
         let request = json!({"peerURLs": [peer_url], "isLearner": true});
         self.0
-            .send("cluster/member/add", &request, Again::No)
+            .send("cluster/member/add", &request, Retry::No)
             .map(drop)
     }
 
@@ -100,7 +101,7 @@ impl Membership {
     pub fn promote(&mut self, id: u64) -> Result<()> {
         let request = json!({"ID": id.to_string()});
         self.0
-            .send("cluster/member/promote", &request, Again::No)
+            .send("cluster/member/promote", &request, Retry::No)
             .map(drop)
     }
 
@@ -114,7 +115,7 @@ impl Membership {
             .send(
                 "cluster/member/remove",
                 &json!({"ID": id.to_string()}),
-                Again::No,
+                Retry::No,
             )
             .map(drop)
     }

@@ -12,6 +12,7 @@ const RESOURCE_EXHAUSTED: u64 = 8;
 const FAILED_PRECONDITION: u64 = 9;
 const UNAUTHENTICATED: u64 = 16;
 
+/// The reason why etcd, or its gateway, has answered a request with an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
     /// The member is a learner or lags behind, and has not executed the request.
@@ -23,6 +24,7 @@ pub(super) enum Refusal {
     AuthDisabled,
     BadCredentials,
     Forbidden,
+    /// The gateway rejects a client certificate with a common name while authentication is enabled.
     CommonName,
     NoSuchLease,
     NoSpace,
@@ -56,7 +58,7 @@ impl Refusal {
     }
 
     /// Recognizes a refusal by the gateway itself, which is not JSON.
-    pub(super) fn of_plain_text(body: &str) -> Option<Self> {
+    pub(super) fn from_plain_text(body: &str) -> Option<Self> {
         body.starts_with("CommonName of client")
             .then_some(Refusal::CommonName)
     }

@@ -1,6 +1,19 @@
-//! All resources of a node in one etcd: one lease, one read for all renewals, and batched writes.
+//! Serves all resources of a node from one etcd: one lease, one read for all renewals, and batched
+//! writes.
 //!
-//! The lease, reads and writes each have at most one call in flight, so none delays the others.
+//! Lease calls, reads and writes each have their own lane with at most one call in flight, so no
+//! kind of call delays the others.
+//!
+//! # Invariants
+//!
+//! A request is answered only by a call that was sent after the request was queued. The agent
+//! counts its lease from the time of the request, so an earlier read could confirm a lease that
+//! another node had already taken.
+//!
+//! The node's lease is shared by all resources, so a keep-alive proves nothing about one resource.
+//! Each renewal is confirmed from that resource's owner key. An owner key that is no longer renewed
+//! is deleted, because the shared lease would otherwise block the failover of that resource for
+//! ever.
 
 mod lease;
 mod mirror;
@@ -13,19 +26,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::call::{Call, Change, Command, Entry, LeaseId, Operation, Read, Reply, Response};
-use super::{Known, NOTES, Note, suitability};
+use super::{Known, NOTES_PREFIX, Note, suitability};
 use crate::agent::Config;
 use crate::engine::{Answer, Request};
 use crate::error::{Error, ErrorKind, Result};
-use crate::node::{Members, is_name};
+use crate::node::{Members, is_valid_name};
 use crate::record::Revision;
 use crate::schedule::next_multiple;
 use mirror::Mirror;
 use resource::Resource;
 
-/// Keys of the nodes themselves. No resource can have this name.
-const ALIVE: &str = "@nodes/alive/";
-const FENCE_LOCK: &str = "@nodes/fencing";
+/// The prefix of the key that each node writes as its sign of life. `@` is invalid in a resource
+/// name, so these keys cannot collide with a resource's keys.
+const ALIVE_PREFIX: &str = "@nodes/alive/";
+/// The key of the lock that lets only one node fence at a time.
+const FENCE_LOCK_KEY: &str = "@nodes/fencing";
 
 /// The settings of a [`Session`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,11 +77,12 @@ impl SessionConfig {
 /// How long etcd keeps a note.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lifetime {
-    /// Until it is deleted.
+    /// The note stays until it is deleted.
     Permanent,
-    /// Until the node's lease ends. The session writes it again whenever it is missing or differs.
+    /// The note stays until the node's lease ends. The session writes it again whenever it is
+    /// missing or differs.
     Node,
-    /// For this time. It is dropped if it cannot be written within that time either.
+    /// The note stays for this time. It is dropped if it cannot be written within that time either.
     For(Duration),
 }
 
@@ -78,7 +94,7 @@ pub struct Event<T> {
     pub resource: Arc<str>,
     /// The caller's tag.
     pub tag: T,
-    /// The request.
+    /// The request that this event answers.
     pub request: Request,
     /// The answer for the state machine.
     pub answer: Answer,
@@ -99,76 +115,90 @@ pub struct Event<T> {
 pub struct Session<T> {
     config: SessionConfig,
     now: Duration,
-    calls: u64,
+    last_call_id: u64,
     resources: BTreeMap<Arc<str>, Resource>,
     /// Removed resources, whose keys must not stay on the node's lease.
-    removed: BTreeSet<Arc<str>>,
+    removed_resources: BTreeSet<Arc<str>>,
     mirror: Mirror,
-    pending: Vec<Pending<T>>,
+    pending: Vec<PendingTask<T>>,
     events: VecDeque<Event<T>>,
     /// Notes to write, by key.
-    outbox: BTreeMap<Arc<str>, OutgoingNote>,
-    /// Writes that the last read has called for. If they fail, the next read does so again.
-    upkeep: Vec<Change>,
-    /// Upkeep was sent, whose effect is to be read at once.
+    note_outbox: BTreeMap<Arc<str>, OutgoingNote>,
+    /// Writes that the last read has shown to be necessary, such as deleting an unrenewed owner
+    /// key. If they fail, the next read plans them again.
+    upkeep_changes: Vec<Change>,
+    /// Upkeep changes were sent, so a read follows at once to see their effect.
     read_after_write: bool,
-    /// The revision of notes that were written since the last read.
-    notes_written: u64,
+    /// The revision at which notes were last written, or zero if a read has been processed since. A
+    /// read with an older revision does not show those notes yet.
+    notes_written_revision: u64,
     alive_key: Arc<str>,
     last_error: Option<Error>,
 
-    leasing: Lane<LeaseCall>,
-    reading: Lane<Read>,
-    writing: Lane<()>,
+    lease_lane: CallLane<LeaseCall>,
+    read_lane: CallLane<Read>,
+    write_lane: CallLane<()>,
 
+    /// The node's lease, to which its owner keys and its sign of life are attached.
     lease: Option<LeaseId>,
     /// A write has named an expired lease, and no keep-alive has been answered since.
     lease_in_doubt: bool,
+    /// The error with which a full etcd has refused the node's lease.
     lease_refusal: Option<Error>,
-    /// The lease that etcd has granted, if it is longer than requested.
+    /// The length of the lease that etcd has granted, if it is longer than requested.
     longer_lease: Option<Duration>,
-    /// The last read was older than an earlier one.
-    went_back: bool,
-    /// The first and the last read since etcd was last unreachable.
-    reachable: Option<(Duration, Duration)>,
+    /// The last read had an older revision than an earlier response. The next read then goes
+    /// through etcd's log, to tell a stale read from a restore.
+    last_read_was_older: bool,
+    /// The times of the first and the last successful read since etcd was last unreachable.
+    reachable_span: Option<(Duration, Duration)>,
+    /// Each renewal and each write includes a sign of life. See [`Session::show_renewals`].
     shows_renewals: bool,
     wants_fence_lock: bool,
     /// The revision of the last fence lock that this session has begun to release.
     released_fence_lock: u64,
 }
 
-/// A sequence of calls of one kind.
+/// Schedules the calls of one kind (lease, read or write), of which at most one is in flight.
 #[derive(Debug)]
-struct Lane<P> {
+struct CallLane<P> {
     /// The call's id, its deadline and its purpose.
     in_flight: Option<(u64, Duration, P)>,
     /// When the periodic call is due.
-    due: Duration,
-    /// After a failure, only requests cause a call before `due`.
-    failed: bool,
+    due_at: Duration,
+    /// The last call has failed. Until `due_at`, only a caller's request starts another call, so
+    /// that background work does not retry in a tight loop.
+    last_call_failed: bool,
 }
 
+/// The purpose of a lease call: the node's own lease, or a lease of the given length for expiring
+/// notes.
 #[derive(Clone, Copy, Debug)]
 enum LeaseCall {
     ForNode,
     ForNotes(Duration),
 }
 
+/// A caller's request that has not produced its [`Event`] yet.
 #[derive(Debug)]
-struct Pending<T> {
+struct PendingTask<T> {
     resource: Arc<str>,
     tag: T,
     task: Task,
     deadline: Duration,
-    /// Set if it is part of the call in flight: for a write, to its position there.
-    sent: Option<usize>,
+    /// Set while the task is part of the call in flight. For a write it is the index of the task's
+    /// change, and for a read it is zero.
+    position_in_call: Option<usize>,
 }
 
 #[derive(Debug)]
 enum Task {
     Request(Request),
+    /// The first step of [`Session::forget`], which reads the record.
     ReadToForget,
+    /// The second step of [`Session::forget`], which replaces this record by a note.
     Forget(Entry),
+    /// Deletes the record without keeping it, for [`Session::discard`].
     Discard,
 }
 
@@ -176,11 +206,11 @@ enum Task {
 struct OutgoingNote {
     text: Option<Arc<str>>,
     lifetime: Lifetime,
-    /// When a poll first found it.
-    since: Option<Duration>,
+    /// When a poll first saw this note. [`Lifetime::For`] limits the retries from this time on.
+    first_polled_at: Option<Duration>,
     /// The lease for [`Lifetime::For`].
     lease: Option<LeaseId>,
-    sent: bool,
+    is_in_flight: bool,
 }
 
 impl<T> Session<T> {
@@ -188,29 +218,29 @@ impl<T> Session<T> {
     #[must_use]
     pub fn new(config: SessionConfig) -> Self {
         Session {
-            alive_key: format!("{ALIVE}{}", config.node).into(),
+            alive_key: format!("{ALIVE_PREFIX}{}", config.node).into(),
             config,
             now: Duration::ZERO,
-            calls: 0,
+            last_call_id: 0,
             resources: BTreeMap::new(),
-            removed: BTreeSet::new(),
+            removed_resources: BTreeSet::new(),
             mirror: Mirror::default(),
             pending: Vec::new(),
             events: VecDeque::new(),
-            outbox: BTreeMap::new(),
-            upkeep: Vec::new(),
+            note_outbox: BTreeMap::new(),
+            upkeep_changes: Vec::new(),
             read_after_write: false,
-            notes_written: 0,
+            notes_written_revision: 0,
             last_error: None,
-            leasing: Lane::IDLE,
-            reading: Lane::IDLE,
-            writing: Lane::IDLE,
+            lease_lane: CallLane::IDLE,
+            read_lane: CallLane::IDLE,
+            write_lane: CallLane::IDLE,
             lease: None,
             lease_in_doubt: false,
             lease_refusal: None,
             longer_lease: None,
-            went_back: false,
-            reachable: None,
+            last_read_was_older: false,
+            reachable_span: None,
             shows_renewals: false,
             wants_fence_lock: false,
             released_fence_lock: 0,
@@ -223,16 +253,16 @@ impl<T> Session<T> {
     ///
     /// [`ErrorKind::Config`] if the name is invalid, or this node is not a member.
     pub fn add(&mut self, resource: &str, members: Members, known: Option<Known>) -> Result<()> {
-        if !is_name(resource) {
-            return Err(invalid(resource, "invalid resource name"));
+        if !is_valid_name(resource) {
+            return Err(config_error(resource, "invalid resource name"));
         }
         if members.node(&self.config.node).is_none() {
-            return Err(invalid(
+            return Err(config_error(
                 resource,
                 format!("{} is not one of its nodes", self.config.node),
             ));
         }
-        self.removed.remove(resource);
+        self.removed_resources.remove(resource);
         let added = Resource::new(resource, members, known, self.resources.remove(resource));
         self.resources.insert(Arc::clone(&added.name), added);
         Ok(())
@@ -240,10 +270,10 @@ impl<T> Session<T> {
 
     /// Removes a resource, and deletes those of its keys that are on the node's lease.
     pub fn remove(&mut self, resource: &str) {
-        self.removed
+        self.removed_resources
             .extend(self.resources.remove(resource).map(|removed| removed.name));
-        let error = invalid(resource, "it was removed from the etcd session");
-        self.fail(&error, |pending| *pending.resource == *resource);
+        let error = config_error(resource, "it was removed from the etcd session");
+        self.fail_pending(&error, |pending| *pending.resource == *resource);
     }
 
     /// Queues a request. It results in exactly one [`Event`], within the request timeout.
@@ -253,18 +283,18 @@ impl<T> Session<T> {
         {
             resource.claimed_until = now + self.config.lease;
         }
-        self.queue(now, resource, tag, Task::Request(request));
+        self.queue_task(now, resource, tag, Task::Request(request));
     }
 
     /// As [`Etcd::forget`](super::Etcd::forget). On success its event is that of a
     /// [`Request::Observe`] that found no record.
     pub fn forget(&mut self, now: Duration, resource: &str, tag: T) {
-        self.queue(now, resource, tag, Task::ReadToForget);
+        self.queue_task(now, resource, tag, Task::ReadToForget);
     }
 
     /// As [`Etcd::discard`](super::Etcd::discard), with the event of [`forget`](Self::forget).
     pub fn discard(&mut self, now: Duration, resource: &str, tag: T) {
-        self.queue(now, resource, tag, Task::Discard);
+        self.queue_task(now, resource, tag, Task::Discard);
     }
 
     /// Ends this session's lease on one resource now, and leaves the record as it is.
@@ -272,13 +302,13 @@ impl<T> Session<T> {
         if let Some(resource) = self.resources.get_mut(resource)
             && !std::mem::take(&mut resource.claimed_until).is_zero()
         {
-            self.reading.due = Duration::ZERO;
+            self.read_lane.due_at = Duration::ZERO;
         }
     }
 
     /// Writes a note, or deletes it if there is no text. Failed writes are repeated.
     pub fn set_note(&mut self, resource: &str, name: &str, text: Option<&str>, lifetime: Lifetime) {
-        let key: Arc<str> = format!("{resource}/{NOTES}{name}").into();
+        let key: Arc<str> = format!("{resource}/{NOTES_PREFIX}{name}").into();
         let text = text.map(Arc::from);
         let Some(resource) = self.resources.get_mut(resource) else {
             return;
@@ -291,13 +321,14 @@ impl<T> Session<T> {
                 return;
             }
         }
-        self.outbox.insert(key, OutgoingNote::new(text, lifetime));
+        self.note_outbox
+            .insert(key, OutgoingNote::new(text, lifetime));
     }
 
     /// Stops repeating a [`set_note`](Self::set_note). A write in flight may still take effect.
     pub fn cancel_note(&mut self, resource: &str, name: &str) {
-        self.outbox
-            .remove(format!("{resource}/{NOTES}{name}").as_str());
+        self.note_outbox
+            .remove(format!("{resource}/{NOTES_PREFIX}{name}").as_str());
     }
 
     /// From now on, each renewal and each write is a [sign of life](Self::heard) in the same transaction. Call it before
@@ -309,28 +340,28 @@ impl<T> Session<T> {
     /// Takes or releases the lock that lets only one node of the prefix fence at a time.
     pub fn want_fence_lock(&mut self, wanted: bool) {
         if std::mem::replace(&mut self.wants_fence_lock, wanted) != wanted {
-            self.reading.due = Duration::ZERO;
+            self.read_lane.due_at = Duration::ZERO;
         }
     }
 
     /// The next call to make. Repeat until it is `None`, after queueing all requests that are due.
     pub fn poll(&mut self, now: Duration) -> Option<Call> {
         self.now = now;
-        self.expire();
-        let (id, deadline) = (self.calls + 1, now + self.config.timeout);
+        self.expire_overdue();
+        let (id, deadline) = (self.last_call_id + 1, now + self.config.timeout);
         let command = if let Some((purpose, command)) = self.next_lease_call() {
-            self.leasing.in_flight = Some((id, deadline, purpose));
+            self.lease_lane.in_flight = Some((id, deadline, purpose));
             command
         } else if let Some(changes) = self.next_write() {
-            self.writing.in_flight = Some((id, deadline, ()));
+            self.write_lane.in_flight = Some((id, deadline, ()));
             Command::Write(changes)
         } else {
             let read = self.next_read()?;
-            self.reading.in_flight = Some((id, deadline, read));
+            self.read_lane.in_flight = Some((id, deadline, read));
             let sign = self.lease.filter(|_| self.shows_renewals && read.barrier);
             Command::Read(read, sign.map(|lease| self.sign_of_life(lease)))
         };
-        self.calls = id;
+        self.last_call_id = id;
         Some(Call {
             id,
             prefix: Arc::clone(&self.config.prefix),
@@ -338,18 +369,19 @@ impl<T> Session<T> {
         })
     }
 
-    /// Processes the reply to a call. One that comes after the request timeout is ignored.
+    /// Processes the reply to a call. A reply answers nothing once [`poll`](Self::poll) has timed
+    /// its call out.
     pub fn handle_reply(&mut self, now: Duration, reply: Reply) {
         self.now = now;
         self.last_error = reply.result.as_ref().err().cloned();
         if reply.result.is_err() {
-            self.mirror.distrust();
+            self.mirror.require_full_read();
         }
-        if let Some(purpose) = self.leasing.finish(&reply) {
+        if let Some(purpose) = self.lease_lane.finish_call(&reply) {
             self.handle_lease(purpose, reply.result);
-        } else if let Some(read) = self.reading.finish(&reply) {
+        } else if let Some(read) = self.read_lane.finish_call(&reply) {
             self.handle_read(read, reply.result);
-        } else if self.writing.finish(&reply).is_some() {
+        } else if self.write_lane.finish_call(&reply).is_some() {
             self.handle_write(reply.result);
         }
     }
@@ -363,10 +395,10 @@ impl<T> Session<T> {
     #[must_use]
     pub fn next_poll(&self) -> Duration {
         let lanes = self
-            .leasing
-            .timer()
-            .min(self.reading.timer())
-            .min(self.writing.timer());
+            .lease_lane
+            .next_timer()
+            .min(self.read_lane.next_timer())
+            .min(self.write_lane.next_timer());
         self.pending
             .first()
             .map_or(lanes, |oldest| lanes.min(oldest.deadline))
@@ -375,8 +407,10 @@ impl<T> Session<T> {
     /// Whether all requests are answered and all notes written.
     #[must_use]
     pub fn is_flushed(&self) -> bool {
-        let idle = self.reading.in_flight.is_none() && self.writing.in_flight.is_none();
-        idle && self.pending.is_empty() && self.outbox.is_empty() && self.upkeep.is_empty()
+        let idle = self.read_lane.in_flight.is_none() && self.write_lane.in_flight.is_none();
+        idle && self.pending.is_empty()
+            && self.note_outbox.is_empty()
+            && self.upkeep_changes.is_empty()
     }
 
     /// A resource's notes by name, as of the last read.
@@ -388,7 +422,8 @@ impl<T> Session<T> {
             .map_or(&NONE, |resource| &resource.notes)
     }
 
-    /// Increases whenever [`notes`](Self::notes) change. Zero until they have been read.
+    /// A counter that increases whenever [`notes`](Self::notes) change. It is zero until they have
+    /// been read.
     #[must_use]
     pub fn notes_version(&self, resource: &str) -> u64 {
         self.resources
@@ -406,7 +441,7 @@ impl<T> Session<T> {
     /// interval, and an agent of version 0.2.0 every 6.7 s.
     #[must_use]
     pub fn heard(&self, node: &str) -> Option<Duration> {
-        self.mirror.heard(node)
+        self.mirror.last_heard_at(node)
     }
 
     /// The record's revision in the last read, which [`notes`](Self::notes) and [`heard`](Self::heard) are from.
@@ -419,7 +454,7 @@ impl<T> Session<T> {
     /// Since when every read has succeeded. `None` if the last one failed, or is overdue.
     #[must_use]
     pub fn reachable_since(&self) -> Option<Duration> {
-        let (first, last) = self.reachable?;
+        let (first, last) = self.reachable_span?;
         (self.now <= last + self.config.renew + self.config.timeout).then_some(first)
     }
 
@@ -431,7 +466,7 @@ impl<T> Session<T> {
         };
         self.wants_fence_lock
             && self.reachable_since().is_some()
-            && self.mirror.get(FENCE_LOCK).is_some_and(is_ours)
+            && self.mirror.get(FENCE_LOCK_KEY).is_some_and(is_ours)
     }
 
     /// Why this node has no lease, while etcd is too full to grant one. Reads still succeed then.
@@ -450,35 +485,35 @@ impl<T> Session<T> {
         Operation::Put(Arc::clone(&self.alive_key), Arc::default(), Some(lease))
     }
 
-    fn queue(&mut self, now: Duration, name: &str, tag: T, task: Task) {
+    fn queue_task(&mut self, now: Duration, name: &str, tag: T, task: Task) {
         let resource = self.resources.get(name);
-        let pending = Pending {
+        let pending = PendingTask {
             resource: resource.map_or_else(|| name.into(), |resource| Arc::clone(&resource.name)),
             tag,
             task,
             deadline: now + self.config.timeout,
-            sent: None,
+            position_in_call: None,
         };
         match resource {
             Some(_) => self.pending.push(pending),
             None => {
-                let error = invalid(name, "it was not added to the etcd session");
-                self.events.push_back(pending.finish(Err(error)));
+                let error = config_error(name, "it was not added to the etcd session");
+                self.events.push_back(pending.into_event(Err(error)));
             }
         }
     }
 
     /// Ends the notes, calls and requests whose deadline has passed.
-    fn expire(&mut self) {
+    fn expire_overdue(&mut self) {
         let now = self.now;
-        self.outbox.retain(|_, note| match note.lifetime {
-            Lifetime::For(length) => now < *note.since.get_or_insert(now) + length,
+        self.note_outbox.retain(|_, note| match note.lifetime {
+            Lifetime::For(length) => now < *note.first_polled_at.get_or_insert(now) + length,
             _ => true,
         });
         let overdue = [
-            self.leasing.overdue(now),
-            self.reading.overdue(now),
-            self.writing.overdue(now),
+            self.lease_lane.overdue_call_id(now),
+            self.read_lane.overdue_call_id(now),
+            self.write_lane.overdue_call_id(now),
         ];
         for id in overdue.into_iter().flatten() {
             let result = Err(self.timeout_error());
@@ -489,7 +524,7 @@ impl<T> Session<T> {
             .first()
             .is_some_and(|oldest| now >= oldest.deadline)
         {
-            self.fail(&self.timeout_error(), |pending| now >= pending.deadline);
+            self.fail_pending(&self.timeout_error(), |pending| now >= pending.deadline);
         }
     }
 
@@ -501,47 +536,49 @@ impl<T> Session<T> {
         })
     }
 
-    fn fail(&mut self, error: &Error, affected: impl Fn(&Pending<T>) -> bool) {
+    /// Ends each pending task for which `affected` holds with `error`.
+    fn fail_pending(&mut self, error: &Error, affected: impl Fn(&PendingTask<T>) -> bool) {
         let failed = self.pending.extract_if(.., |pending| affected(pending));
         self.events
-            .extend(failed.map(|pending| pending.finish(Err(error.clone()))));
+            .extend(failed.map(|pending| pending.into_event(Err(error.clone()))));
     }
 }
 
-impl<P: Copy> Lane<P> {
-    const IDLE: Self = Lane {
+impl<P: Copy> CallLane<P> {
+    const IDLE: Self = CallLane {
         in_flight: None,
-        due: Duration::ZERO,
-        failed: false,
+        due_at: Duration::ZERO,
+        last_call_failed: false,
     };
 
     /// The purpose of the call in flight, if `reply` ends it.
-    fn finish(&mut self, reply: &Reply) -> Option<P> {
+    fn finish_call(&mut self, reply: &Reply) -> Option<P> {
         let (_, _, purpose) = self.in_flight.take_if(|(id, ..)| *id == reply.id)?;
-        self.failed = reply.result.is_err();
+        self.last_call_failed = reply.result.is_err();
         Some(purpose)
     }
 
-    fn overdue(&self, now: Duration) -> Option<u64> {
+    fn overdue_call_id(&self, now: Duration) -> Option<u64> {
         self.in_flight
             .and_then(|(id, deadline, _)| (now >= deadline).then_some(id))
     }
 
-    fn timer(&self) -> Duration {
-        self.in_flight.map_or(self.due, |(_, deadline, _)| deadline)
+    fn next_timer(&self) -> Duration {
+        self.in_flight
+            .map_or(self.due_at, |(_, deadline, _)| deadline)
     }
 
     /// Whether the periodic call is due. If so, schedules the next one.
-    fn tick(&mut self, now: Duration, interval: Duration) -> bool {
-        let is_due = now >= self.due;
+    fn take_due(&mut self, now: Duration, interval: Duration) -> bool {
+        let is_due = now >= self.due_at;
         if is_due {
-            (self.due, self.failed) = (next_multiple(now, interval), false);
+            (self.due_at, self.last_call_failed) = (next_multiple(now, interval), false);
         }
         is_due
     }
 }
 
-impl<T> Pending<T> {
+impl<T> PendingTask<T> {
     fn is_read(&self) -> bool {
         matches!(
             self.task,
@@ -549,8 +586,8 @@ impl<T> Pending<T> {
         )
     }
 
-    fn finish(self, result: Result<Answer>) -> Event<T> {
-        let (answer, error) = Answer::of(result);
+    fn into_event(self, result: Result<Answer>) -> Event<T> {
+        let (answer, error) = Answer::from_result(result);
         Event {
             resource: self.resource,
             tag: self.tag,
@@ -574,19 +611,19 @@ impl OutgoingNote {
                 Lifetime::Permanent
             },
             text,
-            since: None,
+            first_polled_at: None,
             lease: None,
-            sent: false,
+            is_in_flight: false,
         }
     }
 }
 
-fn invalid(resource: &str, why: impl Into<String>) -> Error {
+fn config_error(resource: &str, why: impl Into<String>) -> Error {
     Error::new(ErrorKind::Config, format!("resource {resource}"), why)
 }
 
 /// The error of a call that has failed, or got the response to another kind of command.
-fn failure(result: Result<Response>) -> Error {
+fn call_error(result: Result<Response>) -> Error {
     result
         .err()
         .unwrap_or_else(|| Error::new(ErrorKind::Malformed, "etcd", "unexpected response"))

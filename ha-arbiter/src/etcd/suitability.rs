@@ -33,14 +33,19 @@ pub(super) fn voters_warning(voters: Option<usize>) -> Option<String> {
     }
 }
 
-/// With fewer than three voters, the operator has accepted that none may fail.
+/// Warns if so many members are silent that one more failure would end etcd's majority. With fewer
+/// than three voters there is no warning: the operator has accepted that none may fail.
 pub(super) fn silent_members_warning(
     voters: usize,
-    ask: impl Fn() -> Vec<String>,
+    list_silent_members: impl Fn() -> Vec<String>,
 ) -> Option<String> {
-    // A busy member may miss one request.
-    let is_suspect = voters >= 3 && !ask().is_empty();
-    let silent = if is_suspect { ask() } else { Vec::new() };
+    // A busy member may miss one request, so a member counts as silent only in a second round.
+    let is_suspect = voters >= 3 && !list_silent_members().is_empty();
+    let silent = if is_suspect {
+        list_silent_members()
+    } else {
+        Vec::new()
+    };
     (!silent.is_empty() && voters.saturating_sub(silent.len() + 1) <= voters / 2).then(|| {
         format!(
             "etcd at {} does not answer or has no leader, so the service stops if a node fails too, even one that is \

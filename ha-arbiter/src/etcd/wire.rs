@@ -1,4 +1,10 @@
-//! etcd's JSON: numbers as strings, bytes as base64, and no field for zero.
+//! Converts between this crate's values and etcd's JSON, which has numbers as strings, bytes as
+//! base64, and no field for zero.
+//!
+//! # Invariants
+//!
+//! A stored record names its nodes, and a name that is not a member is an error. Node indexes
+//! depend on each node's placement, so a stored index could make the wrong node owner or current.
 
 use std::time::Duration;
 
@@ -11,19 +17,19 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::node::{Members, Nodes};
 use crate::record::Record;
 
-pub(super) fn encode(bytes: impl AsRef<[u8]>) -> String {
+pub(super) fn encode_base64(bytes: impl AsRef<[u8]>) -> String {
     STANDARD.encode(bytes)
 }
 
-/// A key or a value that is text.
-pub(super) fn decode(value: &Value) -> Result<String> {
-    // An empty value is left out.
+/// Decodes a key or a value from base64 into UTF-8 text.
+pub(super) fn decode_text(value: &Value) -> Result<String> {
+    // etcd omits an empty value, so a missing field is the empty text.
     let bytes = STANDARD.decode(value.as_str().unwrap_or_default()).ok();
     let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
-    text.ok_or_else(|| malformed("a text", value))
+    text.ok_or_else(|| malformed_error("a text", value))
 }
 
-fn malformed(what: &str, value: &Value) -> Error {
+fn malformed_error(what: &str, value: &Value) -> Error {
     let mut text = value.to_string();
     if let Some((end, _)) = text.char_indices().nth(100) {
         text.truncate(end);
@@ -35,8 +41,8 @@ fn malformed(what: &str, value: &Value) -> Error {
     )
 }
 
-/// A number of 64 bits; zero if absent.
-pub(super) fn number(value: &Value) -> Result<u64> {
+/// Parses a 64-bit number from a response. A missing field is zero.
+pub(super) fn parse_u64(value: &Value) -> Result<u64> {
     match value {
         Value::Null => Ok(0),
         Value::String(digits) => {
@@ -45,34 +51,36 @@ pub(super) fn number(value: &Value) -> Result<u64> {
             digits
                 .parse()
                 .or(signed)
-                .map_err(|_| malformed("a number", value))
+                .map_err(|_| malformed_error("a number", value))
         }
-        _ => value.as_u64().ok_or_else(|| malformed("a number", value)),
+        _ => value
+            .as_u64()
+            .ok_or_else(|| malformed_error("a number", value)),
     }
 }
 
 /// The value of the owner's key.
 #[derive(Serialize)]
-pub(super) struct Owner<'a> {
+pub(super) struct OwnerValue<'a> {
     pub(super) epoch: u64,
     pub(super) machine: Option<&'a str>,
     pub(super) node: &'a str,
 }
 
-impl Owner<'_> {
+impl OwnerValue<'_> {
     pub(super) fn to_json(&self) -> String {
         serde_json::to_string(self).expect("strings and numbers serialize")
     }
 }
 
-/// The stored form. It has names, so that nodes with different placements
-/// cannot confuse two nodes.
+/// The record as JSON in etcd. It has node names, so that nodes with different placements cannot
+/// confuse two nodes.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     epoch: u64,
     owner: String,
     current: Vec<String>,
-    /// Milliseconds.
+    /// The length of the lease in milliseconds.
     lease: u64,
 }
 
@@ -100,7 +108,7 @@ pub(super) fn encode_record(record: &Record, members: &Members, resource: &str) 
 
 pub(super) fn decode_record(value: &Value, members: &Members, resource: &str) -> Result<Record> {
     let bytes = value.as_str().and_then(|text| STANDARD.decode(text).ok());
-    let bytes = bytes.ok_or_else(|| malformed("a value", value))?;
+    let bytes = bytes.ok_or_else(|| malformed_error("a value", value))?;
     parse_record(&bytes, members, resource)
 }
 
@@ -108,7 +116,8 @@ pub(super) fn parse_record(bytes: &[u8], members: &Members, resource: &str) -> R
     let object = || format!("etcd, the record of {resource}");
     let stored: Stored = serde_json::from_slice(bytes)
         .map_err(|error| Error::new(ErrorKind::Malformed, object(), error.to_string()))?;
-    // Epochs are counted: nothing could be above one that no counting reaches.
+    // Epochs grow by one, so no real record has an epoch this large. Refusing it keeps the next
+    // increment from overflowing.
     if stored.epoch > u64::MAX / 2 {
         let why = format!("there is no epoch {}", stored.epoch);
         return Err(Error::new(ErrorKind::Malformed, object(), why));
@@ -140,12 +149,12 @@ mod tests {
 
     #[test]
     fn numbers() {
-        assert_eq!(number(&Value::Null).unwrap(), 0);
-        assert_eq!(number(&json!("18446744073709551615")).unwrap(), u64::MAX);
-        assert_eq!(number(&json!("-1")).unwrap(), u64::MAX);
-        assert_eq!(number(&json!(7)).unwrap(), 7);
+        assert_eq!(parse_u64(&Value::Null).unwrap(), 0);
+        assert_eq!(parse_u64(&json!("18446744073709551615")).unwrap(), u64::MAX);
+        assert_eq!(parse_u64(&json!("-1")).unwrap(), u64::MAX);
+        assert_eq!(parse_u64(&json!(7)).unwrap(), 7);
         for wrong in [json!("x"), json!(1.5), json!([]), json!("")] {
-            assert_eq!(number(&wrong).unwrap_err().kind(), ErrorKind::Malformed);
+            assert_eq!(parse_u64(&wrong).unwrap_err().kind(), ErrorKind::Malformed);
         }
     }
 
@@ -164,9 +173,9 @@ mod tests {
             text,
             r#"{"epoch":3,"owner":"node2","current":["node1","node2"],"lease":1500}"#
         );
-        let value = Value::String(encode(&text));
+        let value = Value::String(encode_base64(&text));
         assert_eq!(decode_record(&value, &members, "r0").unwrap(), record);
-        // Another number, but the same node.
+        // With a further member the owner has another index, but it is still the same node.
         let there = decode_record(&value, &more, "r0").unwrap();
         assert_eq!(more.name(there.owner), Some("node2"));
         let other = Members::new(["node1", "node3"]).unwrap();
@@ -174,12 +183,12 @@ mod tests {
         assert_eq!(error.kind(), ErrorKind::Config);
         assert!(error.to_string().contains("\"node2\""), "{error}");
         for cut in 0..text.len() {
-            let value = Value::String(encode(&text[..cut]));
+            let value = Value::String(encode_base64(&text[..cut]));
             assert!(decode_record(&value, &members, "r0").is_err());
         }
         assert!(decode_record(&json!("?"), &members, "r0").is_err());
         let endless = text.replace("\"epoch\":3", &format!("\"epoch\":{}", u64::MAX));
-        let value = Value::String(encode(&endless));
+        let value = Value::String(encode_base64(&endless));
         let error = decode_record(&value, &members, "r0").unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Malformed);
     }

@@ -1,26 +1,39 @@
-//! Whether the other of two copies counts this one among the voters.
+//! Tracks whether the peer of a two-replica resource counts this node as a voter.
+//!
+//! # Invariants
+//!
+//! [`Counted::sure_of`] returns a value only if the peer cannot keep quorum without this node. If
+//! this node were promoted while the peer keeps quorum alone, both would acknowledge writes.
+//!
+//! The peer may stop counting this node at any reconnection or resync, and this node is not told.
+//! So the certainty is dropped at each new connection, whenever the local disk is not good, and
+//! when the data generation has changed during a gap between polls. It returns only if this node
+//! serves, is ahead of the peer, or has stayed connected for longer than a failed link can go
+//! unnoticed.
 
 use std::time::Duration;
 
-/// In less time than this no node is lost, comes back and catches up.
-const WATCHED: Duration = Duration::from_secs(2);
+/// The longest gap between two polls that cannot hide a resync: no node disconnects, reconnects and
+/// catches up in less time.
+const MAX_POLL_GAP: Duration = Duration::from_secs(2);
 
 /// The DRBD state of a two-replica resource, as seen by one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Pair {
     /// This node is Primary, and has a quorum.
     pub serves: bool,
-    /// Its disks are UpToDate or Consistent, and no handler keeps DRBD from telling that.
+    /// This node's disks are UpToDate or Consistent, and no handler keeps DRBD from telling the
+    /// peer.
     pub good: bool,
     /// The peer is connected.
     pub connected: bool,
-    /// Changes with each new connection, even one that closes before the next poll.
+    /// A counter that changes with each new connection, even one that closes before the next poll.
     pub meetings: u64,
     /// The peer is connected and Inconsistent, or it is Outdated.
     pub behind: bool,
     /// The peer is Primary.
     pub served: bool,
-    /// Stands for DRBD's current generation of the data here. A resync changes it.
+    /// Identifies DRBD's current data generation on this node. A resync changes it.
     pub generation: u64,
 }
 
@@ -36,24 +49,25 @@ pub struct Pair {
 /// waits until the connection has outlasted DRBD's failure detection time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Counted {
-    sure: bool,
-    /// Since when both copies are good and connected.
-    since: Option<Duration>,
-    /// When it has looked last, and what it has seen.
-    looked: Option<Duration>,
-    connected: bool,
-    meetings: u64,
+    /// The peer is known to count this node as a voter, so it cannot keep quorum alone.
+    is_counted: bool,
+    /// Since when both replicas have been connected and up to date without interruption.
+    in_sync_since: Option<Duration>,
+    /// The time of the last poll. The fields below hold the [`Pair`] values of that poll.
+    last_poll_at: Option<Duration>,
+    was_connected: bool,
+    last_meetings: u64,
     generation: u64,
 }
 
 impl Counted {
-    /// Resumes from [`Counted::sure_of`] of an earlier agent. After a boot each connection is a new
-    /// one.
+    /// Resumes from the value of [`Counted::sure_of`] that an earlier agent has stored. After a
+    /// reboot, an existing connection counts as a new connection.
     #[must_use]
     pub fn recalled(generation: u64, same_boot: bool) -> Self {
         Counted {
-            sure: true,
-            connected: same_boot,
+            is_counted: true,
+            was_connected: same_boot,
             generation,
             ..Counted::default()
         }
@@ -61,47 +75,59 @@ impl Counted {
 
     /// Processes the observation at `now`. `notices` is DRBD's failure detection time.
     pub fn poll(&mut self, now: Duration, notices: Duration, seen: &Pair) {
-        let watched = self.looked.is_some_and(|looked| now <= looked + WATCHED);
-        let missed = !watched && seen.generation != self.generation;
-        let met = self.looked.is_some() && seen.meetings != self.meetings;
-        // A Primary that catches up from here goes on by itself once it has, which this node may
-        // not hear.
+        let polled_recently = self
+            .last_poll_at
+            .is_some_and(|last_poll_at| now <= last_poll_at + MAX_POLL_GAP);
+        let may_have_missed_resync = !polled_recently && seen.generation != self.generation;
+        let has_reconnected = self.last_poll_at.is_some() && seen.meetings != self.last_meetings;
+        // A Primary that resyncs from this node can continue alone as soon as the resync ends, and
+        // this node may never learn of that end.
         let good = seen.good && !(seen.behind && seen.served);
-        if !good || missed || met || (seen.connected && !self.connected) {
-            (self.sure, self.since) = (false, None);
+        if !good
+            || may_have_missed_resync
+            || has_reconnected
+            || (seen.connected && !self.was_connected)
+        {
+            (self.is_counted, self.in_sync_since) = (false, None);
         }
-        self.since = (good && seen.connected && !seen.behind).then(|| self.since.unwrap_or(now));
-        let lasts = |since| now >= since + wait(notices);
-        self.sure |= seen.serves || (good && seen.behind) || self.since.is_some_and(lasts);
-        (self.looked, self.connected) = (Some(now), seen.connected);
-        (self.meetings, self.generation) = (seen.meetings, seen.generation);
+        self.in_sync_since =
+            (good && seen.connected && !seen.behind).then(|| self.in_sync_since.unwrap_or(now));
+        let has_outlasted_detection =
+            |in_sync_since| now >= in_sync_since + required_connection_time(notices);
+        self.is_counted |= seen.serves
+            || (good && seen.behind)
+            || self.in_sync_since.is_some_and(has_outlasted_detection);
+        (self.last_poll_at, self.was_connected) = (Some(now), seen.connected);
+        (self.last_meetings, self.generation) = (seen.meetings, seen.generation);
     }
 
     /// The generation of the data here, if the peer cannot keep quorum alone.
     #[must_use]
     pub fn sure_of(&self) -> Option<u64> {
-        self.sure.then_some(self.generation)
+        self.is_counted.then_some(self.generation)
     }
 
     /// When the peer's agent will know that its vote counts, if nothing changes. `None` while the
     /// peer is disconnected or behind.
     #[must_use]
     pub fn sure_there(&self, notices: Duration) -> Option<Duration> {
-        Some(self.since? + wait(notices) + WATCHED)
+        Some(self.in_sync_since? + required_connection_time(notices) + MAX_POLL_GAP)
     }
 }
 
-/// If only the way there is broken, the other node notices it first, and this one after that.
-fn wait(notices: Duration) -> Duration {
-    2 * notices + WATCHED
+/// How long a connection must last to prove that it works in both directions. If only the direction
+/// towards the peer has failed, the peer detects that first, and this node up to one detection time
+/// later.
+fn required_connection_time(notices: Duration) -> Duration {
+    2 * notices + MAX_POLL_GAP
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const NOTICES: Duration = Duration::from_secs(4);
-    const WELL: Pair = Pair {
+    const DETECTION_TIME: Duration = Duration::from_secs(4);
+    const IN_SYNC: Pair = Pair {
         serves: false,
         good: true,
         connected: true,
@@ -110,75 +136,92 @@ mod tests {
         served: false,
         generation: 7,
     };
-    const CATCHES_UP: Pair = Pair {
+    const RESYNC_TARGET: Pair = Pair {
         good: false,
-        ..WELL
+        ..IN_SYNC
     };
-    const ALONE: Pair = Pair {
+    const DISCONNECTED: Pair = Pair {
         connected: false,
-        ..WELL
+        ..IN_SYNC
     };
 
-    /// Looks once a second, at each for so many seconds.
-    fn after(mut counted: Counted, history: &[(Pair, u64)]) -> Option<u64> {
-        let looks = history
+    /// Polls once a second, with each state of `history` for its number of seconds.
+    fn sure_of_after(mut counted: Counted, history: &[(Pair, u64)]) -> Option<u64> {
+        let observations = history
             .iter()
             .flat_map(|(seen, seconds)| (0..*seconds).map(move |_| seen));
-        for (seen, second) in looks.zip(100..) {
-            counted.poll(Duration::from_secs(second), NOTICES, seen);
+        for (seen, second) in observations.zip(100..) {
+            counted.poll(Duration::from_secs(second), DETECTION_TIME, seen);
         }
         counted.sure_of()
     }
 
     #[test]
     fn a_connection_must_outlast_one_that_is_broken() {
-        let sure = |history: &[(Pair, u64)]| after(Counted::default(), history).is_some();
-        assert!(sure(&[(CATCHES_UP, 30), (WELL, 11), (ALONE, 60)]));
-        assert!(!sure(&[(CATCHES_UP, 30), (WELL, 10), (ALONE, 60)]));
-        assert!(!sure(&[(ALONE, 60)]), "nothing is known");
+        let sure = |history: &[(Pair, u64)]| sure_of_after(Counted::default(), history).is_some();
+        assert!(sure(&[
+            (RESYNC_TARGET, 30),
+            (IN_SYNC, 11),
+            (DISCONNECTED, 60)
+        ]));
+        assert!(!sure(&[
+            (RESYNC_TARGET, 30),
+            (IN_SYNC, 10),
+            (DISCONNECTED, 60)
+        ]));
+        assert!(!sure(&[(DISCONNECTED, 60)]), "nothing is known");
         for again in [
-            CATCHES_UP,
-            ALONE,
+            RESYNC_TARGET,
+            DISCONNECTED,
             Pair {
                 meetings: 2,
-                ..WELL
+                ..IN_SYNC
             },
         ] {
-            assert!(!sure(&[(WELL, 30), (again, 1), (WELL, 10)]), "{again:?}");
-            assert!(sure(&[(WELL, 30), (again, 1), (WELL, 11)]), "{again:?}");
+            assert!(
+                !sure(&[(IN_SYNC, 30), (again, 1), (IN_SYNC, 10)]),
+                "{again:?}"
+            );
+            assert!(
+                sure(&[(IN_SYNC, 30), (again, 1), (IN_SYNC, 11)]),
+                "{again:?}"
+            );
         }
         // The Primary may begin a generation at any time.
         let next = Pair {
             generation: 8,
-            ..WELL
+            ..IN_SYNC
         };
-        assert_eq!(after(Counted::default(), &[(WELL, 30), (next, 1)]), Some(8));
+        assert_eq!(
+            sure_of_after(Counted::default(), &[(IN_SYNC, 30), (next, 1)]),
+            Some(8)
+        );
     }
 
     #[test]
     fn the_node_that_is_ahead_does_not_wait() {
-        let sure = |history: &[(Pair, u64)]| after(Counted::default(), history).is_some();
+        let sure = |history: &[(Pair, u64)]| sure_of_after(Counted::default(), history).is_some();
         let serves = |seen| Pair {
             serves: true,
             ..seen
         };
         assert!(sure(&[
-            (serves(ALONE), 1),
-            (serves(WELL), 1),
-            (WELL, 1),
-            (ALONE, 1)
+            (serves(DISCONNECTED), 1),
+            (serves(IN_SYNC), 1),
+            (IN_SYNC, 1),
+            (DISCONNECTED, 1)
         ]));
         assert!(sure(&[(
             Pair {
                 behind: true,
-                ..ALONE
+                ..DISCONNECTED
             },
             1
         )]));
         assert!(!sure(&[(
             Pair {
                 behind: true,
-                ..CATCHES_UP
+                ..RESYNC_TARGET
             },
             30
         )]));
@@ -186,14 +229,19 @@ mod tests {
 
     #[test]
     fn a_primary_that_catches_up_from_here() {
-        let sure = |history: &[(Pair, u64)]| after(Counted::default(), history).is_some();
+        let sure = |history: &[(Pair, u64)]| sure_of_after(Counted::default(), history).is_some();
         let source = Pair {
             behind: true,
             served: true,
-            ..WELL
+            ..IN_SYNC
         };
-        assert!(!sure(&[(WELL, 30), (source, 30), (ALONE, 60)]));
-        assert!(sure(&[(WELL, 30), (source, 30), (WELL, 11), (ALONE, 1)]));
+        assert!(!sure(&[(IN_SYNC, 30), (source, 30), (DISCONNECTED, 60)]));
+        assert!(sure(&[
+            (IN_SYNC, 30),
+            (source, 30),
+            (IN_SYNC, 11),
+            (DISCONNECTED, 1)
+        ]));
     }
 
     #[test]
@@ -201,39 +249,46 @@ mod tests {
         let at = Duration::from_secs;
         let source = Pair {
             behind: true,
-            ..WELL
+            ..IN_SYNC
         };
         let mut counted = Counted::default();
         for (second, seen, there) in [
             (1, source, None),
-            (2, WELL, Some(at(14))),
-            (3, WELL, Some(at(14))),
-            (4, ALONE, None),
+            (2, IN_SYNC, Some(at(14))),
+            (3, IN_SYNC, Some(at(14))),
+            (4, DISCONNECTED, None),
         ] {
-            counted.poll(at(second), NOTICES, &seen);
-            assert_eq!(counted.sure_there(NOTICES), there);
+            counted.poll(at(second), DETECTION_TIME, &seen);
+            assert_eq!(counted.sure_there(DETECTION_TIME), there);
         }
     }
 
     #[test]
     fn what_happened_while_nobody_looked() {
         let recalled = Counted::recalled;
-        for seen in [WELL, ALONE] {
-            assert_eq!(after(recalled(7, true), &[(seen, 1)]), Some(7));
-            assert_eq!(after(recalled(6, true), &[(seen, 1)]), None, "a resync");
+        for seen in [IN_SYNC, DISCONNECTED] {
+            assert_eq!(sure_of_after(recalled(7, true), &[(seen, 1)]), Some(7));
+            assert_eq!(
+                sure_of_after(recalled(6, true), &[(seen, 1)]),
+                None,
+                "a resync"
+            );
         }
-        assert_eq!(after(recalled(7, false), &[(ALONE, 1)]), Some(7));
-        assert_eq!(after(recalled(7, false), &[(WELL, 1)]), None);
+        assert_eq!(
+            sure_of_after(recalled(7, false), &[(DISCONNECTED, 1)]),
+            Some(7)
+        );
+        assert_eq!(sure_of_after(recalled(7, false), &[(IN_SYNC, 1)]), None);
 
-        // An agent that hangs.
+        // The agent hangs between two polls, and the data generation changes meanwhile.
         for (until, sure) in [(2, Some(8)), (3, None)] {
             let mut counted = recalled(7, true);
-            counted.poll(Duration::ZERO, NOTICES, &WELL);
+            counted.poll(Duration::ZERO, DETECTION_TIME, &IN_SYNC);
             let next = Pair {
                 generation: 8,
-                ..ALONE
+                ..DISCONNECTED
             };
-            counted.poll(Duration::from_secs(until), NOTICES, &next);
+            counted.poll(Duration::from_secs(until), DETECTION_TIME, &next);
             assert_eq!(counted.sure_of(), sure);
         }
     }

@@ -11,19 +11,21 @@ impl<const N: usize> World<N> {
                 continue;
             }
             host.connected = host.connected.without(peer);
-            host.lost = true;
-            if host.primary && good && !broken(Broken::NoFreeze) && !host.timed() {
-                host.waits = host.waits.with(peer);
+            host.has_new_loss = true;
+            if host.primary && good && !is_broken(Broken::NoFreeze) && !host.has_bounded_clocks() {
+                host.suspended_for = host.suspended_for.with(peer);
             }
         }
     }
 
+    /// Connects two nodes. Returns `false`, and changes nothing, if DRBD would refuse the
+    /// connection.
     pub(super) fn connect(&mut self, one: Node, other: Node) -> bool {
         let pairs = [(one, other), (other, one)];
         if self.host(one).primary && self.host(other).primary {
             return false;
         }
-        let lacks = pairs.map(|(me, peer)| self.lacks(me, peer));
+        let lacks = pairs.map(|(me, peer)| self.lacks_write_of(me, peer));
         for (at, (me, _)) in pairs.into_iter().enumerate() {
             // In DRBD a Primary cannot be the target of a resync.
             if lacks[at]
@@ -36,17 +38,23 @@ impl<const N: usize> World<N> {
         for (at, (me, peer)) in pairs.into_iter().enumerate() {
             let host = self.host_mut(me);
             host.connected = host.connected.with(peer);
-            host.unnoticed = host.unnoticed.without(peer);
-            host.waits = host.waits.without(peer);
-            host.outdated = host.outdated.without(peer);
+            host.unnoticed_losses = host.unnoticed_losses.without(peer);
+            host.suspended_for = host.suspended_for.without(peer);
+            host.outdated_peers = host.outdated_peers.without(peer);
             if lacks[at] && host.disk == Disk::UpToDate {
                 host.disk = Disk::Behind;
             }
-            if let Some(call) = host.call.as_mut().filter(|call| call.lost == peer) {
-                call.old = true;
+            if let Some(call) = host
+                .handler_call
+                .as_mut()
+                .filter(|call| call.lost_peer == peer)
+            {
+                call.peer_reconnected = true;
             }
-            if host.call.is_some_and(|call| call.old) && !broken(Broken::OldVerdict) {
-                host.drop_call();
+            if host.handler_call.is_some_and(|call| call.peer_reconnected)
+                && !is_broken(Broken::OldVerdict)
+            {
+                host.abort_handler_call();
             }
         }
         true
@@ -59,49 +67,51 @@ impl<const N: usize> World<N> {
         let host = self.host_mut(me);
         host.up = false;
         (host.primary, host.serving) = (false, false);
-        host.unnoticed = Nodes::NONE;
-        host.waits = Nodes::NONE;
-        host.doing = None;
-        host.lost = false;
-        host.drop_call();
-        host.restart(LONG);
+        host.unnoticed_losses = Nodes::NONE;
+        host.suspended_for = Nodes::NONE;
+        host.started_action = None;
+        host.has_new_loss = false;
+        host.abort_handler_call();
+        host.restart_agent(LONG_AGO);
     }
 
     /// DRBD marks the disk of a standby as Outdated before it disconnects, and tells the Primary.
-    pub(super) fn leave(&mut self, me: Node, primary: Node) {
+    pub(super) fn disconnect_cleanly(&mut self, me: Node, primary: Node) {
         self.host_mut(me).disk = Disk::Behind;
         self.disconnect(me, primary);
         let host = self.host_mut(primary);
-        host.outdated = host.outdated.with(me);
+        host.outdated_peers = host.outdated_peers.with(me);
     }
 
-    pub(super) fn write(&mut self, me: Node) {
+    pub(super) fn acknowledge_write(&mut self, me: Node) {
         let host = self.host(me);
-        let on = host
+        let holders = host
             .connected
             .with(me)
             .iter()
             .filter(|&node| self.host(node).disk == Disk::UpToDate)
-            .fold(0, |on, node| on | 1 << node.place());
-        if on != 0 && on != Self::ALL {
-            self.written |= 1 << on;
+            .fold(0, |holders, node| holders | 1 << node.place());
+        if holders != 0 && holders != Self::ALL_NODE_BITS {
+            self.write_locations |= 1 << holders;
         }
     }
 
-    pub(super) fn resynced(&mut self, me: Node, source: Node) {
+    pub(super) fn finish_resync(&mut self, me: Node, source: Node) {
         let mut written = 0;
-        for have in (0..Self::ALL).filter(|have| self.written & (1 << have) != 0) {
-            let had = have & (1 << source.place()) != 0;
-            let now = if had {
-                have | 1 << me.place()
+        for holders in
+            (0..Self::ALL_NODE_BITS).filter(|holders| self.write_locations & (1 << holders) != 0)
+        {
+            let had = holders & (1 << source.place()) != 0;
+            let new_holders = if had {
+                holders | 1 << me.place()
             } else {
-                have & !(1 << me.place())
+                holders & !(1 << me.place())
             };
-            if now != Self::ALL {
-                written |= 1 << now;
+            if new_holders != Self::ALL_NODE_BITS {
+                written |= 1 << new_holders;
             }
         }
-        self.written = written;
+        self.write_locations = written;
         self.host_mut(me).disk = Disk::UpToDate;
     }
 
@@ -109,63 +119,67 @@ impl<const N: usize> World<N> {
         let host = self.host_mut(me);
         host.up = true;
         if host.disk == Disk::Failed {
-            // It works again, and does not know which writes it has missed.
+            // After a reboot the disk works again, and does not know which writes it has missed.
             host.disk = Disk::UpToDate;
         }
     }
 
-    /// A forced disconnect outdates nobody. To the peer it is a failed link, which it may notice late.
+    /// Disconnects `me` from a healthy `peer` by force, which outdates neither node. The peer sees
+    /// a failed link, and may notice it late.
     pub(super) fn false_alarm(&mut self, bounds: &Bounds, me: Node, peer: Node) {
-        self.cut(bounds, me, peer);
+        self.cut_link(bounds, me, peer);
         let agent = &mut self.host_mut(me).agent;
-        if let Some(seen) = agent.seen.filter(|_| broken(Broken::AlarmIsEvidence)) {
+        if let Some(seen) = agent
+            .last_record
+            .filter(|_| is_broken(Broken::AlarmIsEvidence))
+        {
             agent.proved_off(peer, seen.revision);
         }
     }
 
-    pub(super) fn cut(&mut self, bounds: &Bounds, one: Node, other: Node) {
+    pub(super) fn cut_link(&mut self, bounds: &Bounds, one: Node, other: Node) {
         self.disconnect(one, other);
         for (me, peer) in [(one, other), (other, one)] {
             let host = self.host_mut(me);
-            if bounds.connected && host.primary {
-                host.unnoticed = host.unnoticed.with(peer);
+            if bounds.connection_renews && host.primary {
+                host.unnoticed_losses = host.unnoticed_losses.with(peer);
             }
         }
     }
 
-    /// A second passes, which the clock of `late` does not count.
-    pub(super) fn tick(&mut self, bounds: &Bounds, late: Option<Node>) {
-        self.slow &= late.is_none();
+    /// Lets one second pass on every clock except that of `slow_node`.
+    pub(super) fn tick(&mut self, bounds: &Bounds, slow_node: Option<Node>) {
+        self.clock_may_lag &= slow_node.is_none();
         for host in &mut self.hosts {
-            if !broken(Broken::LossNoticedLate) {
-                host.unnoticed = Nodes::NONE;
+            if !is_broken(Broken::LossNoticedLate) {
+                host.unnoticed_losses = Nodes::NONE;
             }
             host.renewal_at -= TICK;
-            if Some(host.agent.me) == late {
+            if Some(host.agent.me) == slow_node {
                 continue;
             }
             let agent = &mut host.agent;
             for time in [
-                &mut agent.confirmed,
-                &mut agent.heard,
-                &mut agent.alone_since,
-                &mut agent.apart_since,
+                &mut agent.confirmed_renewal_at,
+                &mut agent.implied_renewal_at,
+                &mut agent.takeover_wait_from,
+                &mut agent.last_peer_contact_at,
             ] {
                 *time -= TICK;
             }
-            if let Some(silence) = &mut agent.silence {
+            if let Some(silence) = &mut agent.peer_silence {
                 silence.since -= TICK;
             }
-            if let Some(asked) = &mut agent.asked {
-                asked.sent -= TICK;
+            if let Some(asked) = &mut agent.pending_request {
+                asked.sent_at -= TICK;
             }
         }
         for me in (0..N).map(node) {
-            // The watchdog.
+            // The watchdog resets a Primary whose lease has ended.
             if self.host(me).primary
                 && !bounds.has_client_lease(me)
                 && self.host(me).agent.until() <= NOW
-                && !broken(Broken::NoWatchdog)
+                && !is_broken(Broken::NoWatchdog)
             {
                 self.crash(me);
             }

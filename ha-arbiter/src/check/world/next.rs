@@ -1,10 +1,10 @@
-//! What can happen next.
+//! Enumerates the events that can happen in a state, and the state that each leads to.
 
 use super::*;
 
 impl<const N: usize> World<N> {
     /// Whether a disk has failed while its node is still recorded as current.
-    pub(super) fn unrecorded(&self) -> bool {
+    pub(super) fn has_unrecorded_disk_failure(&self) -> bool {
         let current = self
             .arbiter
             .record
@@ -14,115 +14,130 @@ impl<const N: usize> World<N> {
             .any(|node| self.host(node).disk == Disk::Failed)
     }
 
-    /// Returns each state that can follow, with its event.
-    pub(crate) fn next(&self, bounds: &Bounds, mut found: impl FnMut(Event, Self)) {
-        let mut go = |event: Event, change: &mut dyn FnMut(&mut Self)| {
+    /// Calls `found` with each possible event and the state that follows it.
+    pub(crate) fn for_each_successor(&self, bounds: &Bounds, mut found: impl FnMut(Event, Self)) {
+        let mut emit = |event: Event, change: &mut dyn FnMut(&mut Self)| {
             let mut world = self.clone();
             change(&mut world);
-            world.normal(bounds);
+            world.normalize(bounds);
             found(event, world);
         };
-        let calm = self.calm.is_some();
-        // Faults before a failed disk is recorded are a separate question: see
-        // `unrecorded`.
-        let faulty = !calm
-            && self.faults > 0
-            && !(self.unrecorded()
-                && !broken(Broken::InTheWindow)
-                && !broken(Broken::OwnDiskNotRecorded));
+        let is_recovering = self.recovery_with_links.is_some();
+        // No further fault happens until a failed disk is recorded. That window is a known limit of
+        // rule 7, which `Broken::InTheWindow` demonstrates.
+        let may_add_fault = !is_recovering
+            && self.faults_left > 0
+            && !(self.has_unrecorded_disk_failure()
+                && !is_broken(Broken::InTheWindow)
+                && !is_broken(Broken::OwnDiskNotRecorded));
         for at in 0..N {
             let (me, host, place) = (node(at), &self.hosts[at], at as u8);
-            if let Some(mail) = host.late {
-                go(("a late request of node arrives", place, place), &mut |w| {
-                    w.arrives_late(me, mail)
-                });
+            if let Some(mail) = host.abandoned_message {
+                emit(
+                    ("a late request of node arrives", place, place),
+                    &mut |world| world.deliver_abandoned_message(me, mail),
+                );
             }
             if !host.up {
-                if !calm {
-                    go(("node boots", place, place), &mut |w| w.boot(me));
+                if !is_recovering {
+                    emit(("node boots", place, place), &mut |world| world.boot(me));
                 }
                 continue;
             }
-            self.next_of_agent(bounds, me, &mut go);
-            self.next_of_handler(me, &mut go);
-            for off in host.waits.iter().filter(|peer| !self.host(*peer).up) {
-                if broken(Broken::OffIsOutdated) {
-                    go(("node resumes its writes", place, place), &mut |w| {
-                        w.host_mut(me).waits = host.waits.without(off);
+            self.agent_events(bounds, me, &mut emit);
+            self.handler_events(me, &mut emit);
+            for off in host
+                .suspended_for
+                .iter()
+                .filter(|peer| !self.host(*peer).up)
+            {
+                if is_broken(Broken::OffIsOutdated) {
+                    emit(("node resumes its writes", place, place), &mut |world| {
+                        world.host_mut(me).suspended_for = host.suspended_for.without(off);
                     });
                 }
             }
-            if host.acknowledges() && !bounds.clocks {
-                go(("node writes", place, place), &mut |w| w.write(me));
+            if host.acknowledges_writes() && !bounds.bounded_clocks {
+                emit(("node writes", place, place), &mut |world| {
+                    world.acknowledge_write(me)
+                });
             }
             for peer in host.connected.iter() {
                 if host.disk == Disk::Behind && self.host(peer).disk == Disk::UpToDate {
-                    go(("a resync ends", place, peer.place()), &mut |w| {
-                        w.resynced(me, peer)
+                    emit(("a resync ends", place, peer.place()), &mut |world| {
+                        world.finish_resync(me, peer)
                     });
                 }
-                let behind =
-                    host.disk == Disk::UpToDate && self.lacks(me, peer) && !self.lacks(peer, me);
+                let behind = host.disk == Disk::UpToDate
+                    && self.lacks_write_of(me, peer)
+                    && !self.lacks_write_of(peer, me);
                 if behind && !host.primary && self.host(peer).disk == Disk::UpToDate {
-                    go(("a resync begins", place, peer.place()), &mut |w| {
-                        w.host_mut(me).disk = Disk::Behind
+                    emit(("a resync begins", place, peer.place()), &mut |world| {
+                        world.host_mut(me).disk = Disk::Behind
                     });
                 }
-                if bounds.alarms && !calm && !host.primary {
-                    go(
+                if bounds.false_alarms && !is_recovering && !host.primary {
+                    emit(
                         ("a false alarm disconnects", place, peer.place()),
-                        &mut |w| w.false_alarm(bounds, me, peer),
+                        &mut |world| world.false_alarm(bounds, me, peer),
                     );
                 }
-                if faulty && bounds.leaves && !host.primary && self.host(peer).primary {
-                    go(("a standby leaves in order", place, place), &mut |w| {
-                        w.spend(1);
-                        w.leave(me, peer);
+                if may_add_fault
+                    && bounds.clean_shutdowns
+                    && !host.primary
+                    && self.host(peer).primary
+                {
+                    emit(("a standby leaves in order", place, place), &mut |world| {
+                        world.spend_faults(1);
+                        world.disconnect_cleanly(me, peer);
                     });
                 }
-                if faulty && me < peer {
-                    go(("a link is cut", place, peer.place()), &mut |w| {
-                        w.spend(1);
-                        w.cut(bounds, me, peer);
+                if may_add_fault && me < peer {
+                    emit(("a link is cut", place, peer.place()), &mut |world| {
+                        world.spend_faults(1);
+                        world.cut_link(bounds, me, peer);
                     });
                 }
             }
             for peer in (at + 1..N).map(node) {
-                let links = self.calm != Some(false);
+                let links = self.recovery_with_links != Some(false);
                 if links && self.host(peer).up && !host.connected.contains(peer) {
                     let mut changed = self.clone();
                     if changed.connect(me, peer) {
-                        go(("a link is back", place, peer.place()), &mut |w| {
-                            w.connect(me, peer);
+                        emit(("a link is back", place, peer.place()), &mut |world| {
+                            world.connect(me, peer);
                         });
                     }
                 }
             }
-            if faulty {
-                go(("node crashes", place, place), &mut |w| {
-                    w.spend(1);
-                    w.crash(me);
+            if may_add_fault {
+                emit(("node crashes", place, place), &mut |world| {
+                    world.spend_faults(1);
+                    world.crash(me);
                 });
-                go(("the agent of node is killed", place, place), &mut |w| {
-                    w.spend(1);
-                    let host = w.host_mut(me);
-                    host.restart(host.agent.renewed());
-                });
-                if bounds.ends && host.primary {
-                    go(
+                emit(
+                    ("the agent of node is killed", place, place),
+                    &mut |world| {
+                        world.spend_faults(1);
+                        let host = world.host_mut(me);
+                        host.restart_agent(host.agent.renewed());
+                    },
+                );
+                if bounds.spontaneous_demotions && host.primary {
+                    emit(
                         ("node becomes Secondary by itself", place, place),
-                        &mut |w| {
-                            w.spend(1);
-                            w.let_go(me);
-                            let host = w.host_mut(me);
-                            host.restart(host.agent.renewed());
+                        &mut |world| {
+                            world.spend_faults(1);
+                            world.step_down(me);
+                            let host = world.host_mut(me);
+                            host.restart_agent(host.agent.renewed());
                         },
                     );
                 }
-                if bounds.disks && host.disk != Disk::Failed {
-                    go(("the disk of node fails", place, place), &mut |w| {
-                        w.spend(1);
-                        w.host_mut(me).disk = Disk::Failed;
+                if bounds.disks_fail && host.disk != Disk::Failed {
+                    emit(("the disk of node fails", place, place), &mut |world| {
+                        world.spend_faults(1);
+                        world.host_mut(me).disk = Disk::Failed;
                     });
                 }
             }
@@ -132,226 +147,252 @@ impl<const N: usize> World<N> {
                 .hosts
                 .iter()
                 .any(|host| host.up && host.agent.lease == Some(lease));
-            let fault = renewed && bounds.disks;
-            if !renewed || (!calm && (!fault || faulty)) {
-                go(("the lease runs out", 0, 0), &mut |w| {
-                    w.spend(u8::from(fault));
-                    w.arbiter.expire();
+            let fault = renewed && bounds.disks_fail;
+            if !renewed || (!is_recovering && (!fault || may_add_fault)) {
+                emit(("the lease runs out", 0, 0), &mut |world| {
+                    world.spend_faults(u8::from(fault));
+                    world.arbiter.expire();
                 });
             }
         }
-        if bounds.clocks && !calm {
-            go(("a second passes", 0, 0), &mut |w| w.tick(bounds, None));
+        if bounds.bounded_clocks && !is_recovering {
+            emit(("a second passes", 0, 0), &mut |world| {
+                world.tick(bounds, None)
+            });
             for at in 0..N {
-                // A slow clock on a waiting node is harmless.
-                if self.hosts[at].primary && (self.slow || broken(Broken::NoMargin)) {
-                    let late = node(at);
-                    go(
+                // Only a Primary's clock loses time, because a slow clock on a waiting node just
+                // lengthens its wait.
+                if self.hosts[at].primary && (self.clock_may_lag || is_broken(Broken::NoMargin)) {
+                    let slow_node = node(at);
+                    emit(
                         (
                             "a second passes, but by the clock of node",
                             at as u8,
                             at as u8,
                         ),
-                        &mut |w| w.tick(bounds, Some(late)),
+                        &mut |world| world.tick(bounds, Some(slow_node)),
                     );
                 }
             }
         }
     }
 
-    pub(super) fn next_of_agent(
+    pub(super) fn agent_events(
         &self,
         bounds: &Bounds,
         me: Node,
-        go: &mut impl FnMut(Event, &mut dyn FnMut(&mut Self)),
+        emit: &mut impl FnMut(Event, &mut dyn FnMut(&mut Self)),
     ) {
         let (host, place) = (self.host(me), me.place());
-        let calm = self.calm.is_some();
-        if let Some(Mail::Back(..)) = host.mail {
-            go(
+        let is_recovering = self.recovery_with_links.is_some();
+        if let Some(Message::FromEngine(..)) = host.agent_message {
+            emit(
                 ("node hears late that its lease was renewed", place, place),
-                &mut |w| {
-                    let host = w.host_mut(me);
-                    (host.mail, host.agent.asked, host.agent.confirmed) = (None, None, NOW);
+                &mut |world| {
+                    let host = world.host_mut(me);
+                    (
+                        host.agent_message,
+                        host.agent.pending_request,
+                        host.agent.confirmed_renewal_at,
+                    ) = (None, None, NOW);
                 },
             );
         }
-        if let Some(Mail::There(request)) = host.mail {
-            go(("the engine answers node", place, place), &mut |w| {
-                w.arrives(me, request, true)
+        if let Some(Message::ToEngine(request)) = host.agent_message {
+            emit(("the engine answers node", place, place), &mut |world| {
+                world.deliver_request(me, request, true)
             });
-            if !calm {
-                go(("the engine's answer is lost", place, place), &mut |w| {
-                    w.arrives(me, request, false)
-                });
+            if !is_recovering {
+                emit(
+                    ("the engine's answer is lost", place, place),
+                    &mut |world| world.deliver_request(me, request, false),
+                );
             }
         }
-        if host.doing.is_some() {
-            go(("node does what it decided", place, place), &mut |w| {
-                w.carry_out(bounds, me)
+        if host.started_action.is_some() {
+            emit(("node does what it decided", place, place), &mut |world| {
+                world.finish_action(bounds, me)
             });
             return;
         }
-        for peer in host.agent.setup.nodes.without(me).iter() {
+        for peer in host.agent.config.nodes.without(me).iter() {
             if bounds.has_client_lease(me) && bounds.has_client_lease(peer) && !host.serving {
-                go(("node reads the signs of life", place, place), &mut |w| {
-                    w.read_silence(me, peer)
-                });
+                emit(
+                    ("node reads the signs of life", place, place),
+                    &mut |world| world.read_silence(me, peer),
+                );
             }
         }
         if bounds.delays {
-            go(("node postpones its renewal", place, place), &mut |w| {
-                w.host_mut(me).agent.answered = true;
-                w.poll(bounds, me, true);
+            emit(("node postpones its renewal", place, place), &mut |world| {
+                world.host_mut(me).agent.has_unused_response = true;
+                world.poll(bounds, me, true);
             });
-            go(("node cannot read DRBD", place, place), &mut |w| {
-                let action = w.host_mut(me).agent.poll_without_drbd(NOW, host.primary);
-                w.act(bounds, me, action, true);
+            emit(("node cannot read DRBD", place, place), &mut |world| {
+                let action = world
+                    .host_mut(me)
+                    .agent
+                    .poll_without_drbd(NOW, host.primary);
+                world.start_action(bounds, me, action, true);
             });
         }
-        if bounds.clocks {
-            go(("node looks", place, place), &mut |w| {
-                w.poll(bounds, me, true)
+        if bounds.bounded_clocks {
+            emit(("node looks", place, place), &mut |world| {
+                world.poll(bounds, me, true)
             });
-            go(
+            emit(
                 ("node looks, and hears no answer", place, place),
-                &mut |w| w.poll(bounds, me, false),
+                &mut |world| world.poll(bounds, me, false),
             );
-            if host.agent.asked.is_none() {
-                go(("node looks at the record", place, place), &mut |w| {
-                    w.host_mut(me).agent.read = LONG;
-                    w.poll(bounds, me, true);
+            if host.agent.pending_request.is_none() {
+                emit(("node looks at the record", place, place), &mut |world| {
+                    world.host_mut(me).agent.record_read_at = LONG_AGO;
+                    world.poll(bounds, me, true);
                 });
             }
         } else {
-            if host.agent.asked.is_none() {
-                go(("node looks", place, place), &mut |w| {
-                    w.poll(bounds, me, true)
+            if host.agent.pending_request.is_none() {
+                emit(("node looks", place, place), &mut |world| {
+                    world.poll(bounds, me, true)
                 });
-                go(
+                emit(
                     ("node looks; it is time to ask again", place, place),
-                    &mut |w| {
-                        let agent = &mut w.host_mut(me).agent;
-                        (agent.read, agent.confirmed) = (LONG, NOW - agent.setup.renew);
-                        w.poll(bounds, me, true);
+                    &mut |world| {
+                        let agent = &mut world.host_mut(me).agent;
+                        (agent.record_read_at, agent.confirmed_renewal_at) =
+                            (LONG_AGO, NOW - agent.config.renew);
+                        world.poll(bounds, me, true);
                     },
                 );
-                go(
+                emit(
                     ("node looks; it is time to read again", place, place),
-                    &mut |w| {
-                        w.host_mut(me).agent.read = LONG;
-                        w.poll(bounds, me, true);
+                    &mut |world| {
+                        world.host_mut(me).agent.record_read_at = LONG_AGO;
+                        world.poll(bounds, me, true);
                     },
                 );
-            } else if !calm || host.mail.is_none() {
-                go(("node has waited for an answer", place, place), &mut |w| {
-                    if let Some(asked) = &mut w.host_mut(me).agent.asked {
-                        asked.sent = LONG;
-                    }
-                    w.poll(bounds, me, true);
-                });
+            } else if !is_recovering || host.agent_message.is_none() {
+                emit(
+                    ("node has waited for an answer", place, place),
+                    &mut |world| {
+                        if let Some(asked) = &mut world.host_mut(me).agent.pending_request {
+                            asked.sent_at = LONG_AGO;
+                        }
+                        world.poll(bounds, me, true);
+                    },
+                );
             }
-            if host.primary && !calm {
-                go(("the time of node is over", place, place), &mut |w| {
-                    let agent = &mut w.host_mut(me).agent;
-                    (agent.confirmed, agent.heard) = (LONG, LONG);
-                    w.poll(bounds, me, true);
+            if host.primary && !is_recovering {
+                emit(("the time of node is over", place, place), &mut |world| {
+                    let agent = &mut world.host_mut(me).agent;
+                    (agent.confirmed_renewal_at, agent.implied_renewal_at) = (LONG_AGO, LONG_AGO);
+                    world.poll(bounds, me, true);
                 });
             }
         }
-        if calm {
+        if is_recovering {
             return;
         }
-        let owns = host.agent.seen.is_some_and(|seen| seen.record.owner == me);
-        if bounds.moves && (host.primary || owns) && self.faults > 0 {
+        let owns = host
+            .agent
+            .last_record
+            .is_some_and(|seen| seen.record.owner == me);
+        if bounds.switchovers && (host.primary || owns) && self.faults_left > 0 {
             for to in host.connected.iter() {
-                go(
+                emit(
                     ("somebody moves the service", place, to.place()),
-                    &mut |w| {
-                        w.spend(1);
-                        w.host_mut(me).agent.hand_over(to);
+                    &mut |world| {
+                        world.spend_faults(1);
+                        world.host_mut(me).agent.hand_over(to);
                     },
                 );
             }
         }
-        let seen = host.agent.seen;
+        let seen = host.agent.last_record;
         if let Some(seen) =
-            seen.filter(|seen| bounds.fencing && self.faults > 0 && seen.record.owner != me)
+            seen.filter(|seen| bounds.fencing && self.faults_left > 0 && seen.record.owner != me)
         {
             let owner = seen.record.owner;
-            go(
+            emit(
                 ("node switches the owner off", place, owner.place()),
-                &mut |w| {
-                    w.spend(1);
-                    w.crash(owner);
-                    let host = w.host_mut(me);
+                &mut |world| {
+                    world.spend_faults(1);
+                    world.crash(owner);
+                    let host = world.host_mut(me);
                     host.agent.proved_off(owner, seen.revision);
-                    if broken(Broken::OldProof) {
-                        host.proof = host.proof.with(owner);
+                    if is_broken(Broken::OldProof) {
+                        host.stale_fencing_evidence = host.stale_fencing_evidence.with(owner);
                     }
                 },
             );
         }
     }
 
-    pub(super) fn next_of_handler(
+    pub(super) fn handler_events(
         &self,
         me: Node,
-        go: &mut impl FnMut(Event, &mut dyn FnMut(&mut Self)),
+        emit: &mut impl FnMut(Event, &mut dyn FnMut(&mut Self)),
     ) {
         let (host, place) = (self.host(me), me.place());
-        match host.call {
-            Some(Call {
-                mail: Mail::There(request),
+        match host.handler_call {
+            Some(HandlerCall {
+                message: Message::ToEngine(request),
                 ..
             }) => {
-                go(
+                emit(
                     ("a question of the handler arrives", place, place),
-                    &mut |w| {
-                        let answer = w.ask(request);
-                        if let Some(call) = &mut w.host_mut(me).call {
-                            call.mail = Mail::Back(request, answer);
+                    &mut |world| {
+                        let answer = world.ask_engine(request);
+                        if let Some(call) = &mut world.host_mut(me).handler_call {
+                            call.message = Message::FromEngine(request, answer);
                         }
                     },
                 );
             }
-            Some(Call {
+            Some(HandlerCall {
                 helper,
-                lost,
-                mail: Mail::Back(request, answer),
+                lost_peer: lost,
+                message: Message::FromEngine(request, answer),
                 ..
             }) => {
-                go(("the handler hears", place, lost.place()), &mut |w| {
-                    w.host_mut(me).agent.handled(&request, answer);
-                    w.handle(
+                emit(("the handler hears", place, lost.place()), &mut |world| {
+                    world.host_mut(me).agent.handled(&request, answer);
+                    world.continue_handler(
                         me,
                         lost,
                         Ok((helper, helper.handle_response(&request, answer))),
                     );
                 });
             }
-            // DRBD asks once for each loss. Asking more often is harder for the
-            // protocol, and in the end the nodes must not rely on it.
-            None if self.calm.is_none() => {
-                for lost in host.waits.but(host.unnoticed).iter() {
-                    go(("DRBD calls its handler", place, lost.place()), &mut |w| {
-                        let good = w.host(me).disk == Disk::UpToDate;
-                        w.handle(me, lost, Helper::new(me, lost, good).map_err(drop));
-                    });
+            // DRBD calls the handler once for each lost peer. The model allows repeated calls,
+            // which is harder for safety, but none during recovery, which must not depend on them.
+            None if self.recovery_with_links.is_none() => {
+                for lost in host.suspended_for.but(host.unnoticed_losses).iter() {
+                    emit(
+                        ("DRBD calls its handler", place, lost.place()),
+                        &mut |world| {
+                            let good = world.host(me).disk == Disk::UpToDate;
+                            world.continue_handler(
+                                me,
+                                lost,
+                                Helper::new(me, lost, good).map_err(drop),
+                            );
+                        },
+                    );
                 }
             }
             None => {}
         }
-        if host.call.is_some() && self.calm.is_none() {
-            go(("the handler gives up", place, place), &mut |w| {
-                w.host_mut(me).drop_call()
+        if host.handler_call.is_some() && self.recovery_with_links.is_none() {
+            emit(("the handler gives up", place, place), &mut |world| {
+                world.host_mut(me).abort_handler_call()
             });
         }
     }
 
-    pub(super) fn spend(&mut self, faults: u8) {
-        if self.faults != ANY_NUMBER {
-            self.faults -= faults;
+    pub(super) fn spend_faults(&mut self, faults: u8) {
+        if self.faults_left != UNLIMITED_FAULTS {
+            self.faults_left -= faults;
         }
     }
 }

@@ -1,17 +1,18 @@
-//! The normal form of a state.
+//! Reduces a state to a normal form, so that equivalent states are equal and the search is finite.
 
 use super::*;
 
 impl<const N: usize> World<N> {
     /// Removes differences that no rule can detect: the size of numbers, and
     /// the age of old events.
-    pub(super) fn normal(&mut self, bounds: &Bounds) {
+    pub(super) fn normalize(&mut self, bounds: &Bounds) {
         let World { arbiter, hosts, .. } = self;
-        let (now, lease) = (arbiter.revision, arbiter.lease);
-        let revision = |revision: &mut Revision| *revision = Revision(u64::from(*revision == now));
+        let (latest_revision, lease) = (arbiter.revision, arbiter.lease);
+        let revision =
+            |revision: &mut Revision| *revision = Revision(u64::from(*revision == latest_revision));
         let token = |token: &mut Lease| *token = Lease(u64::from(Some(*token) == lease));
         let record = |record: &mut Record| record.epoch = 0;
-        let exact = broken(Broken::AnyRevision) || broken(Broken::AnyTicket);
+        let exact = is_broken(Broken::AnyRevision) || is_broken(Broken::AnyTicket);
         let seen = |seen: &mut VersionedRecord| {
             revision(&mut seen.revision);
             record(&mut seen.record);
@@ -26,15 +27,15 @@ impl<const N: usize> World<N> {
                 revision(&mut swap.expect);
                 record(&mut swap.record);
                 if swap.expect == Revision::NONE && !exact {
-                    // It will be refused, whatever it requests.
+                    // The engine will refuse this stale swap, so its content does not matter.
                     swap.record.current = Nodes::NONE;
                     swap.record.owner = node(0);
                 }
             }
         };
-        let mail = |mail: &mut Mail| match mail {
-            Mail::There(asked) => request(asked),
-            Mail::Back(asked, answer) => {
+        let mail = |mail: &mut Message| match mail {
+            Message::ToEngine(asked) => request(asked),
+            Message::FromEngine(asked, answer) => {
                 request(asked);
                 match answer {
                     Answer::Seen(Some(now)) => seen(now),
@@ -47,102 +48,119 @@ impl<const N: usize> World<N> {
             }
         };
         for host in hosts {
-            host.mail.iter_mut().for_each(mail);
-            host.late.iter_mut().for_each(mail);
-            host.call.iter_mut().for_each(|call| mail(&mut call.mail));
-            let worthless = match host.late {
-                Some(Mail::There(
+            host.agent_message.iter_mut().for_each(mail);
+            host.abandoned_message.iter_mut().for_each(mail);
+            host.handler_call
+                .iter_mut()
+                .for_each(|call| mail(&mut call.message));
+            let worthless = match host.abandoned_message {
+                Some(Message::ToEngine(
                     Request::Acquire(swap)
                     | Request::Release(swap)
                     | Request::MarkOutdated(swap)
                     | Request::MarkCurrent(swap),
-                )) => swap.expect == Revision::NONE && !broken(Broken::AnyRevision),
-                Some(Mail::There(_)) => true,
+                )) => swap.expect == Revision::NONE && !is_broken(Broken::AnyRevision),
+                Some(Message::ToEngine(_)) => true,
                 _ => false,
             };
             if worthless {
-                host.late = None;
+                host.abandoned_message = None;
             }
             let agent = &mut host.agent;
-            agent.seen.iter_mut().for_each(seen);
+            agent.last_record.iter_mut().for_each(seen);
             agent.lease.iter_mut().for_each(token);
-            if let Some(seen) = agent.seen.filter(|_| !exact) {
-                // An action because of an old record is refused, and then the
-                // record is read again.
+            if let Some(seen) = agent.last_record.filter(|_| !exact) {
+                // A swap that is based on a stale record fails, and the agent then reads the record
+                // again. So most of a stale record does not matter.
                 let old = seen.revision == Revision::NONE;
                 if old && !host.primary && agent.lease.is_none() {
-                    agent.seen = None;
-                } else if let Some(seen) = agent.seen.as_mut().filter(|_| old) {
+                    agent.last_record = None;
+                } else if let Some(seen) = agent.last_record.as_mut().filter(|_| old) {
                     seen.record.current = seen.record.current.among(Nodes::only(agent.me));
                 }
             }
             if let Some(seen) = agent
-                .seen
+                .last_record
                 .as_mut()
                 .filter(|seen| seen.record.owner == agent.me)
             {
                 seen.held = true;
             }
-            // Each poll sets these again.
+            // Each poll sets these two values again, so they need not distinguish states.
             agent.set_leaves_network(false);
-            agent.outdated = Nodes::NONE;
+            agent.outdated_peers = Nodes::NONE;
             let lapsed = NOW - CLIENT_LEASE;
-            let is_relied_on = bounds.client_lease.count_ones() == 2;
+            let is_relied_on = bounds.client_lease_nodes.count_ones() == 2;
             let clamp = |time: Duration, matters| if matters { time.max(lapsed) } else { lapsed };
             host.renewal_at = clamp(host.renewal_at, is_relied_on);
-            agent.apart_since = clamp(agent.apart_since, is_relied_on && !host.serving);
-            agent.silence.take_if(|_| host.serving);
-            if let Some(silence) = &mut agent.silence {
+            agent.last_peer_contact_at =
+                clamp(agent.last_peer_contact_at, is_relied_on && !host.serving);
+            agent.peer_silence.take_if(|_| host.serving);
+            if let Some(silence) = &mut agent.peer_silence {
                 (silence.revision, silence.since) = (Revision::NONE, clamp(silence.since, true));
             }
-            agent.vacant_in = None;
-            revision(&mut agent.off_in);
-            if agent.off == Nodes::NONE {
-                agent.off_in = Revision::NONE;
+            agent.vacant_revision = None;
+            revision(&mut agent.fenced_revision);
+            if agent.fenced_nodes == Nodes::NONE {
+                agent.fenced_revision = Revision::NONE;
             }
-            // `Bounds::delays` sets `answered` at any time instead.
-            (agent.answered, agent.answered_at, agent.postponed) = (false, LONG, false);
-            agent.tickets = 0;
-            agent.losses = 0;
-            (agent.read, agent.vacant) = (NOW, LONG);
-            if let Some(asked) = &mut agent.asked {
+            // `Bounds::delays` sets `has_unused_response` at any time, so the state need not keep
+            // it.
+            (
+                agent.has_unused_response,
+                agent.last_response_at,
+                agent.renewal_postponed,
+            ) = (false, LONG_AGO, false);
+            agent.tickets_issued = 0;
+            agent.losses_at_last_poll = 0;
+            (agent.record_read_at, agent.vacant_since) = (NOW, LONG_AGO);
+            if let Some(asked) = &mut agent.pending_request {
                 asked.ticket = Ticket(0);
                 request(&mut asked.request);
-                if !bounds.clocks {
-                    asked.sent = NOW;
+                if !bounds.bounded_clocks {
+                    asked.sent_at = NOW;
                 }
             }
-            if !bounds.clocks {
-                (agent.confirmed, agent.heard, agent.alone_since) = (NOW, NOW, LONG);
-                (agent.saw_primary, agent.rivals) = (false, Nodes::NONE);
-                host.lost = false;
+            if !bounds.bounded_clocks {
+                (
+                    agent.confirmed_renewal_at,
+                    agent.implied_renewal_at,
+                    agent.takeover_wait_from,
+                ) = (NOW, NOW, LONG_AGO);
+                (agent.saw_primary_peer, agent.possibly_current_peers) = (false, Nodes::NONE);
+                host.has_new_loss = false;
                 continue;
             }
-            if !bounds.connected {
-                agent.rivals = Nodes::NONE;
+            if !bounds.connection_renews {
+                agent.possibly_current_peers = Nodes::NONE;
             }
-            let old = NOW - agent.setup.lease;
+            let one_lease_ago = NOW - agent.config.lease;
             for time in [
-                &mut agent.confirmed,
-                &mut agent.heard,
-                &mut agent.alone_since,
+                &mut agent.confirmed_renewal_at,
+                &mut agent.implied_renewal_at,
+                &mut agent.takeover_wait_from,
             ] {
-                *time = (*time).max(old);
+                *time = (*time).max(one_lease_ago);
             }
             if agent.lease.is_none() && !host.primary {
-                (agent.confirmed, agent.heard) = (old, old);
+                (agent.confirmed_renewal_at, agent.implied_renewal_at) =
+                    (one_lease_ago, one_lease_ago);
             }
             if host.serving {
-                agent.alone_since = old;
+                agent.takeover_wait_from = one_lease_ago;
             }
-            if agent.heard > agent.confirmed {
-                agent.confirmed = old;
+            if agent.implied_renewal_at > agent.confirmed_renewal_at {
+                agent.confirmed_renewal_at = one_lease_ago;
             } else {
-                agent.heard = old;
+                agent.implied_renewal_at = one_lease_ago;
             }
-            if let Some(asked) = &mut agent.asked {
+            if let Some(asked) = &mut agent.pending_request {
                 let counts = matches!(asked.request, Request::Acquire(_) | Request::Renew(_));
-                asked.sent = if counts { asked.sent.max(old) } else { NOW };
+                asked.sent_at = if counts {
+                    asked.sent_at.max(one_lease_ago)
+                } else {
+                    NOW
+                };
             }
         }
         arbiter.revision = Revision(1);

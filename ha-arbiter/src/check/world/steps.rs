@@ -3,9 +3,9 @@
 use super::*;
 
 impl<const N: usize> World<N> {
-    pub(super) fn ask(&mut self, request: Request) -> Answer {
+    pub(super) fn ask_engine(&mut self, request: Request) -> Answer {
         let mut request = request;
-        if broken(Broken::AnyRevision)
+        if is_broken(Broken::AnyRevision)
             && let Request::Acquire(swap)
             | Request::Release(swap)
             | Request::MarkOutdated(swap)
@@ -13,107 +13,119 @@ impl<const N: usize> World<N> {
         {
             swap.expect = self.arbiter.revision;
         }
-        if let (Request::Renew(_), true) = (request, broken(Broken::KeepAliveAlone)) {
+        if let (Request::Renew(_), true) = (request, is_broken(Broken::KeepAliveAlone)) {
             return Answer::Renewed;
         }
         request.put_to(&mut self.arbiter).0
     }
 
-    pub(super) fn poll(&mut self, bounds: &Bounds, me: Node, heard: bool) {
-        let mut view = self.view(me);
+    pub(super) fn poll(&mut self, bounds: &Bounds, me: Node, response_arrives: bool) {
+        let mut view = self.drbd_view(me);
         let clean = view.clean;
         let host = self.host_mut(me);
-        if let Some(before) = host.before.take() {
+        if let Some(before) = host.clean_before_read.take() {
             view.clean = before;
         }
-        let waits_since = host.agent.alone_since;
+        let waits_since = host.agent.takeover_wait_from;
         host.agent.set_leaves_network(bounds.has_client_lease(me));
-        if bounds.leaves && host.serving {
-            let lost = host.agent.setup.nodes.without(me).but(view.connected);
-            let is_wrong = broken(Broken::LostIsOutdated);
+        if bounds.clean_shutdowns && host.serving {
+            let lost = host.agent.config.nodes.without(me).but(view.connected);
+            let is_wrong = is_broken(Broken::LostIsOutdated);
             host.agent
-                .set_outdated(if is_wrong { lost } else { host.outdated });
+                .set_outdated(if is_wrong { lost } else { host.outdated_peers });
         }
         let mut action = host.agent.poll(NOW, &view);
-        if broken(Broken::WaitNotBegunAgain) && waits_since > LONG {
-            host.agent.alone_since = waits_since;
+        if is_broken(Broken::WaitNotBegunAgain) && waits_since > LONG_AGO {
+            host.agent.takeover_wait_from = waits_since;
         }
-        host.lost = false;
-        if broken(Broken::LookedBeforeRead) && !matches!(action, Action::Ask(_, Request::Observe)) {
-            host.last = clean;
+        host.has_new_loss = false;
+        if is_broken(Broken::LookedBeforeRead)
+            && !matches!(action, Action::Ask(_, Request::Observe))
+        {
+            host.clean_at_last_poll = clean;
         }
-        if broken(Broken::ResumedForTheLostOnly) {
-            let lost = host.waits;
-            action = host.outdates(action, |current| current.but(lost));
+        if is_broken(Broken::ResumedForTheLostOnly) {
+            let lost = host.suspended_for;
+            action = host.rewrite_outdate_request(action, |current| current.but(lost));
         }
-        if bounds.released == Some(me.place()) {
-            action = host.as_released(action);
+        if bounds.old_release_node == Some(me.place()) {
+            action = host.as_old_release(action);
         }
-        self.act(bounds, me, action, heard);
+        self.start_action(bounds, me, action, response_arrives);
     }
 
-    pub(super) fn act(&mut self, bounds: &Bounds, me: Node, action: Action, heard: bool) {
+    pub(super) fn start_action(
+        &mut self,
+        bounds: &Bounds,
+        me: Node,
+        action: Action,
+        response_arrives: bool,
+    ) {
         let host = self.host_mut(me);
         match action {
             Action::Wait(_) => {}
-            Action::LetGo(_) => self.let_go(me),
-            Action::ResumeIo if broken(Broken::NeverResumed) => {}
-            Action::Promote | Action::Serve | Action::ResumeIo => host.doing = Some(action),
+            Action::LetGo(_) => self.step_down(me),
+            Action::ResumeIo if is_broken(Broken::NeverResumed) => {}
+            Action::Promote | Action::Serve | Action::ResumeIo => {
+                host.started_action = Some(action)
+            }
             Action::Ask(ticket, request) => {
-                let mail = host.mail.take();
-                host.put_off(mail);
-                let by_mail = match request {
+                let mail = host.agent_message.take();
+                host.abandon_message(mail);
+                let is_delayed = match request {
                     Request::MarkCurrent(_) => true,
-                    Request::Renew(_) => broken(Broken::CountedFromAnswer),
+                    Request::Renew(_) => is_broken(Broken::CountedFromAnswer),
                     _ => false,
                 };
                 match request {
-                    // A late answer is equivalent to a late question.
+                    // The read is answered at once, because a late response is equivalent to a late
+                    // request.
                     Request::Observe => {
-                        let answer = self.ask(request);
+                        let answer = self.ask_engine(request);
                         let host = self.host_mut(me);
                         host.agent.handle_response(NOW, ticket, answer);
-                        host.after_read();
+                        host.break_rules_after_read();
                     }
-                    // A slow answer makes an owner stop earlier, and a node
-                    // that takes over wait longer.
-                    _ if bounds.clocks && !by_mail => {
-                        let answer = self.ask(request);
+                    // The request is answered at once. A slow response would only make an owner
+                    // stop earlier, and a new owner wait longer.
+                    _ if bounds.bounded_clocks && !is_delayed => {
+                        let answer = self.ask_engine(request);
                         let Host {
                             agent, renewal_at, ..
                         } = self.host_mut(me);
                         let is_seen = match answer {
-                            Answer::Renewed => !broken(Broken::RenewalUnseen),
+                            Answer::Renewed => !is_broken(Broken::RenewalUnseen),
                             _ => matches!(answer, Answer::Acquired(..)),
                         };
                         if is_seen {
                             *renewal_at = NOW;
                         }
-                        if heard {
-                            let before = agent.silence;
+                        if response_arrives {
+                            let before = agent.peer_silence;
                             agent.handle_response(NOW, ticket, answer);
-                            if broken(Broken::SilenceNotReadAgain) {
-                                agent.silence = before;
+                            if is_broken(Broken::SilenceNotReadAgain) {
+                                agent.peer_silence = before;
                             }
                         } else {
-                            agent.asked = None;
-                            agent.forget(&request);
+                            agent.pending_request = None;
+                            agent.abandon_request(&request);
                         }
                     }
-                    Request::Renew(_) if !bounds.clocks => {
-                        let answer = self.ask(request);
+                    Request::Renew(_) if !bounds.bounded_clocks => {
+                        let answer = self.ask_engine(request);
                         self.host_mut(me).agent.handle_response(NOW, ticket, answer);
                     }
                     Request::MarkOutdated(swap)
-                        if broken(Broken::OwnDiskNotRecorded)
+                        if is_broken(Broken::OwnDiskNotRecorded)
                             && !swap.record.current.contains(me) => {}
-                    _ => host.mail = Some(Mail::There(request)),
+                    _ => host.agent_message = Some(Message::ToEngine(request)),
                 }
             }
         }
     }
 
-    /// A read shows the last renewal of the other node. If it shows that later, the wait is only longer.
+    /// Reports the peer's last renewal to the agent, with its exact time. A real read sees the
+    /// renewal later, which only lengthens the wait.
     pub(super) fn read_silence(&mut self, me: Node, peer: Node) {
         let silence = Silence::new(
             self.arbiter.revision,
@@ -123,18 +135,21 @@ impl<const N: usize> World<N> {
         self.host_mut(me).agent.report_silence(Some(silence));
     }
 
-    pub(super) fn let_go(&mut self, me: Node) {
+    pub(super) fn step_down(&mut self, me: Node) {
         let host = self.host_mut(me);
         (host.primary, host.serving) = (false, false);
-        host.waits = Nodes::NONE;
-        host.drop_call();
+        host.suspended_for = Nodes::NONE;
+        host.abort_handler_call();
     }
 
-    pub(super) fn carry_out(&mut self, bounds: &Bounds, me: Node) {
-        let primary_in_reach = self.reach(me).iter().any(|node| self.host(node).primary);
+    pub(super) fn finish_action(&mut self, bounds: &Bounds, me: Node) {
+        let primary_in_reach = self
+            .reachable_nodes(me)
+            .iter()
+            .any(|node| self.host(node).primary);
         let host = self.host_mut(me);
         let in_time = host.agent.until() > NOW;
-        match host.doing.take() {
+        match host.started_action.take() {
             Some(Action::Promote)
                 if !primary_in_reach && host.disk == Disk::UpToDate && in_time => {}
             Some(Action::Serve) => {
@@ -142,31 +157,32 @@ impl<const N: usize> World<N> {
                 return;
             }
             Some(Action::ResumeIo) => {
-                host.waits = Nodes::NONE;
+                host.suspended_for = Nodes::NONE;
                 return;
             }
             _ => return,
         }
-        host.serving = broken(Broken::ServedUnconfirmed);
-        // DRBD asks about every node that it does not know to be outdated.
-        let others = host.agent.setup.nodes.without(me);
-        let unknown = others.but(host.connected).but(host.outdated);
-        if !bounds.clocks {
+        host.serving = is_broken(Broken::ServedUnconfirmed);
+        // DRBD calls the fence-peer handler for every disconnected peer that it does not know to be
+        // outdated.
+        let others = host.agent.config.nodes.without(me);
+        let unknown = others.but(host.connected).but(host.outdated_peers);
+        if !bounds.bounded_clocks {
             host.primary = true;
-            host.waits = unknown;
+            host.suspended_for = unknown;
             return;
         }
-        // It becomes Primary only if all answers allow it.
+        // The promotion succeeds only if the handler outdates each of those peers.
         for lost in unknown.iter() {
             let Ok((helper, _)) = Helper::new(me, lost, true) else {
                 return;
             };
             let Step::Ask(request) =
-                helper.handle_response(&Request::Observe, self.ask(Request::Observe))
+                helper.handle_response(&Request::Observe, self.ask_engine(Request::Observe))
             else {
                 return;
             };
-            let answer = self.ask(request);
+            let answer = self.ask_engine(request);
             self.host_mut(me).agent.handled(&request, answer);
             if helper.handle_response(&request, answer) != Step::Outdated {
                 return;
@@ -175,78 +191,86 @@ impl<const N: usize> World<N> {
         self.host_mut(me).primary = true;
     }
 
-    /// DRBD calls its handler, or the handler continues.
-    pub(super) fn handle(&mut self, me: Node, lost: Node, step: Result<(Helper, Step), ()>) {
+    /// Runs the fence-peer handler from `step` until it sends a swap or exits.
+    pub(super) fn continue_handler(
+        &mut self,
+        me: Node,
+        lost: Node,
+        step: Result<(Helper, Step), ()>,
+    ) {
         let Ok((helper, mut step)) = step else { return };
         // The record is read immediately: reading it later is equivalent to a
         // later call.
         while let Step::Ask(Request::Observe) = step {
-            let answer = self.ask(Request::Observe);
+            let answer = self.ask_engine(Request::Observe);
             step = helper.handle_response(&Request::Observe, answer);
         }
         let same = |swap: &Swap| {
             self.arbiter.record.map(|record| record.current) == Some(swap.record.current)
         };
-        if matches!(step, Step::Ask(Request::MarkOutdated(swap)) if broken(Broken::SameSetNotWritten) && same(&swap))
+        if matches!(step, Step::Ask(Request::MarkOutdated(swap)) if is_broken(Broken::SameSetNotWritten) && same(&swap))
         {
             step = Step::Outdated;
         }
         let host = self.host_mut(me);
         match step {
             Step::Ask(request) => {
-                let old = host.call.is_some_and(|call| call.old);
-                let mail = Mail::There(request);
-                host.call = Some(Call {
+                let peer_reconnected = host.handler_call.is_some_and(|call| call.peer_reconnected);
+                let message = Message::ToEngine(request);
+                host.handler_call = Some(HandlerCall {
                     helper,
-                    lost,
-                    mail,
-                    old,
+                    lost_peer: lost,
+                    message,
+                    peer_reconnected,
                 });
             }
             Step::Outdated => {
-                host.call = None;
-                host.waits = host.waits.without(lost);
+                host.handler_call = None;
+                host.suspended_for = host.suspended_for.without(lost);
                 if !host.connected.contains(lost) {
-                    host.outdated = host.outdated.with(lost);
+                    host.outdated_peers = host.outdated_peers.with(lost);
                 }
             }
-            Step::Unfenced(_) => host.call = None,
+            Step::Unfenced(_) => host.handler_call = None,
         }
     }
 
-    /// The request arrives at the engine. The answer is received at once, or
-    /// never: a later answer is equivalent to a later question.
-    pub(super) fn arrives(&mut self, me: Node, request: Request, heard: bool) {
-        let answer = self.ask(request);
+    /// Delivers the agent's request to the engine. The response arrives at once or never, because a
+    /// later response is equivalent to a later request.
+    pub(super) fn deliver_request(&mut self, me: Node, request: Request, response_arrives: bool) {
+        let answer = self.ask_engine(request);
         let host = self.host_mut(me);
-        if broken(Broken::CountedFromAnswer) && answer == Answer::Renewed {
-            host.mail = Some(Mail::Back(request, answer));
+        if is_broken(Broken::CountedFromAnswer) && answer == Answer::Renewed {
+            host.agent_message = Some(Message::FromEngine(request, answer));
             return;
         }
-        host.mail = None;
-        if !heard {
-            host.put_off(Some(Mail::Back(request, answer)));
+        host.agent_message = None;
+        if !response_arrives {
+            host.abandon_message(Some(Message::FromEngine(request, answer)));
             return;
         }
-        let Some(asked) = host.agent.asked else {
+        let Some(asked) = host.agent.pending_request else {
             return;
         };
         host.agent.handle_response(NOW, asked.ticket, answer);
-        if broken(Broken::ResumedForTheLostOnly) && matches!(request, Request::MarkOutdated(_)) {
-            host.agent.settled = matches!(answer, Answer::Seen(_)).then(|| Nodes::only(me));
+        if is_broken(Broken::ResumedForTheLostOnly) && matches!(request, Request::MarkOutdated(_)) {
+            host.agent.just_recorded_current =
+                matches!(answer, Answer::Seen(_)).then(|| Nodes::only(me));
         }
     }
 
-    pub(super) fn arrives_late(&mut self, me: Node, mail: Mail) {
+    pub(super) fn deliver_abandoned_message(&mut self, me: Node, mail: Message) {
         let back = match mail {
-            Mail::There(request) => Some(Mail::Back(request, self.ask(request))),
-            Mail::Back(..) => None,
+            Message::ToEngine(request) => {
+                Some(Message::FromEngine(request, self.ask_engine(request)))
+            }
+            Message::FromEngine(..) => None,
         };
         let host = self.host_mut(me);
-        host.late = back.filter(|_| broken(Broken::AnyTicket));
-        if let (Mail::Back(_, answer), Some(asked)) = (mail, host.agent.asked) {
-            let mail = host.mail.take();
-            host.put_off(mail);
+        host.abandoned_message = back.filter(|_| is_broken(Broken::AnyTicket));
+        if let (Message::FromEngine(_, answer), Some(asked)) = (mail, host.agent.pending_request) {
+            let mail = host.agent_message.take();
+            host.abandon_message(mail);
             host.agent.handle_response(NOW, asked.ticket, answer);
         }
     }

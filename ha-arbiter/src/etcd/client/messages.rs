@@ -4,42 +4,43 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::etcd::BARRIER;
+use crate::etcd::BARRIER_KEY;
 use crate::etcd::call::{Change, Entry, Header, LeaseId, Listing, Operation, Read, Response};
-use crate::etcd::wire::{encode, number};
+use crate::etcd::wire::{encode_base64, parse_u64};
 
 /// A 64-bit number, which the gateway writes as a string, and omits if it is zero.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Int(pub(super) u64);
+pub(super) struct GatewayInt(pub(super) u64);
 
-impl Int {
+impl GatewayInt {
     fn is_zero(&self) -> bool {
         self.0 == 0
     }
 }
 
-impl Serialize for Int {
+impl Serialize for GatewayInt {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(&(self.0 as i64))
     }
 }
 
-impl<'de> Deserialize<'de> for Int {
+impl<'de> Deserialize<'de> for GatewayInt {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        number(&Deserialize::deserialize(deserializer)?)
-            .map(Int)
+        parse_u64(&Deserialize::deserialize(deserializer)?)
+            .map(GatewayInt)
             .map_err(serde::de::Error::custom)
     }
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Lease {
-    #[serde(rename = "ID", default, skip_serializing_if = "Int::is_zero")]
-    pub(super) id: Int,
-    #[serde(rename = "TTL", default, skip_serializing_if = "Int::is_zero")]
-    pub(super) ttl: Int,
+    #[serde(rename = "ID", default, skip_serializing_if = "GatewayInt::is_zero")]
+    pub(super) id: GatewayInt,
+    #[serde(rename = "TTL", default, skip_serializing_if = "GatewayInt::is_zero")]
+    pub(super) ttl: GatewayInt,
 }
 
+/// One message of a streaming call, which the gateway wraps in `result`.
 #[derive(Deserialize)]
 pub(super) struct Streamed<T> {
     pub(super) result: T,
@@ -56,7 +57,7 @@ struct Compare {
     key: String,
     target: &'static str,
     result: &'static str,
-    mod_revision: Int,
+    mod_revision: GatewayInt,
 }
 
 #[derive(Serialize)]
@@ -65,14 +66,14 @@ enum RequestOp {
     Range {
         key: String,
         range_end: String,
-        min_mod_revision: Int,
+        min_mod_revision: GatewayInt,
         count_only: bool,
     },
     #[serde(rename = "request_put")]
     Put {
         key: String,
         value: String,
-        lease: Int,
+        lease: GatewayInt,
     },
     #[serde(rename = "request_delete_range")]
     Delete { key: String },
@@ -80,39 +81,45 @@ enum RequestOp {
     Txn(Txn),
 }
 
-fn absolute(prefix: &str, key: &str) -> String {
-    encode(format!("{prefix}/{key}"))
+/// The full key, with the prefix, in base64.
+fn absolute_key(prefix: &str, key: &str) -> String {
+    encode_base64(format!("{prefix}/{key}"))
 }
 
 impl RequestOp {
-    fn of(prefix: &str, operation: &Operation) -> Self {
+    fn from_operation(prefix: &str, operation: &Operation) -> Self {
         match operation {
             Operation::Put(key, value, lease) => RequestOp::Put {
-                key: absolute(prefix, key),
-                value: encode(&**value),
-                lease: Int(lease.map_or(0, |id| id.0 as u64)),
+                key: absolute_key(prefix, key),
+                value: encode_base64(&**value),
+                lease: GatewayInt(lease.map_or(0, |id| id.0 as u64)),
             },
             Operation::Delete(key) => RequestOp::Delete {
-                key: absolute(prefix, key),
+                key: absolute_key(prefix, key),
             },
         }
     }
 }
 
 impl Txn {
-    pub(super) fn read(prefix: &str, read: Read, first: Option<&Operation>) -> Self {
+    pub(super) fn read(prefix: &str, read: Read, preceding_operation: Option<&Operation>) -> Self {
         let range = |from, count_only| RequestOp::Range {
-            key: absolute(prefix, ""),
-            // `0` follows `/`.
-            range_end: encode(format!("{prefix}0")),
-            min_mod_revision: Int(from),
+            key: absolute_key(prefix, ""),
+            // The range covers all keys below the prefix, because `0` is the byte after `/`.
+            range_end: encode_base64(format!("{prefix}0")),
+            min_mod_revision: GatewayInt(from),
             count_only,
         };
-        let mut success = Vec::from_iter(first.map(|it| RequestOp::of(prefix, it)));
-        success.extend([range(read.after.saturating_add(1), false), range(0, true)]);
+        let mut success = Vec::from_iter(
+            preceding_operation.map(|operation| RequestOp::from_operation(prefix, operation)),
+        );
+        success.extend([
+            range(read.after_revision.saturating_add(1), false),
+            range(0, true),
+        ]);
         if read.barrier {
             success.push(RequestOp::Delete {
-                key: absolute(prefix, BARRIER),
+                key: absolute_key(prefix, BARRIER_KEY),
             });
         }
         Txn {
@@ -124,12 +131,13 @@ impl Txn {
     pub(super) fn write(prefix: &str, changes: &[Change]) -> Self {
         let nested = |change: &Change| {
             let compare = change.guard.iter().map(|(key, revision)| Compare {
-                key: absolute(prefix, key),
+                key: absolute_key(prefix, key),
                 target: "MOD",
                 result: "EQUAL",
-                mod_revision: Int(*revision),
+                mod_revision: GatewayInt(*revision),
             });
-            let success = (change.operations.iter()).map(|it| RequestOp::of(prefix, it));
+            let success = (change.operations.iter())
+                .map(|operation| RequestOp::from_operation(prefix, operation));
             RequestOp::Txn(Txn {
                 compare: compare.collect(),
                 success: success.collect(),
@@ -150,8 +158,8 @@ pub(super) struct TxnResponse {
 
 #[derive(Deserialize)]
 struct ResponseHeader {
-    cluster_id: Int,
-    revision: Int,
+    cluster_id: GatewayInt,
+    revision: GatewayInt,
 }
 
 #[derive(Deserialize)]
@@ -170,7 +178,7 @@ struct NestedResponse {
 #[serde(default)]
 struct RangeResponse {
     kvs: Vec<KeyValue>,
-    count: Int,
+    count: GatewayInt,
 }
 
 #[derive(Default, Deserialize)]
@@ -178,8 +186,8 @@ struct RangeResponse {
 struct KeyValue {
     key: String,
     value: String,
-    mod_revision: Int,
-    lease: Int,
+    mod_revision: GatewayInt,
+    lease: GatewayInt,
 }
 
 impl TxnResponse {
@@ -213,12 +221,12 @@ impl TxnResponse {
 
     pub(super) fn into_written(self, changes: usize) -> Option<Response> {
         let header = self.header();
-        let held = self
+        let guards_held = self
             .responses
             .into_iter()
             .map(|op| Some(op.response_txn?.succeeded));
-        let held: Vec<bool> = held.collect::<Option<_>>()?;
-        (held.len() == changes).then_some(Response::Written(header, held))
+        let guards_held: Vec<bool> = guards_held.collect::<Option<_>>()?;
+        (guards_held.len() == changes).then_some(Response::Written(header, guards_held))
     }
 
     fn header(&self) -> Header {

@@ -1,4 +1,4 @@
-//! Keeps the node's lease, and obtains those of expiring notes.
+//! Keeps the node's lease alive, and obtains the leases of expiring notes.
 
 use std::time::Duration;
 
@@ -8,21 +8,25 @@ use crate::etcd::call::{Command, Response};
 
 impl<T> Session<T> {
     pub(super) fn next_lease_call(&mut self) -> Option<(LeaseCall, Command)> {
-        if self.leasing.in_flight.is_some() {
+        if self.lease_lane.in_flight.is_some() {
             return None;
         }
-        if self.leasing.tick(self.now, self.config.renew) {
+        if self.lease_lane.take_due(self.now, self.config.renew) {
             let command = self
                 .lease
                 .map_or(Command::Grant(self.config.lease), Command::KeepAlive);
             return Some((LeaseCall::ForNode, command));
         }
-        self.outbox.values().find_map(|note| match note.lifetime {
-            Lifetime::For(length) if note.lease.is_none() && !self.leasing.failed => {
-                Some((LeaseCall::ForNotes(length), Command::Grant(length)))
-            }
-            _ => None,
-        })
+        self.note_outbox
+            .values()
+            .find_map(|note| match note.lifetime {
+                Lifetime::For(length)
+                    if note.lease.is_none() && !self.lease_lane.last_call_failed =>
+                {
+                    Some((LeaseCall::ForNotes(length), Command::Grant(length)))
+                }
+                _ => None,
+            })
     }
 
     pub(super) fn handle_lease(&mut self, purpose: LeaseCall, result: Result<Response>) {
@@ -34,25 +38,26 @@ impl<T> Session<T> {
             (LeaseCall::ForNode, Ok(Response::Granted(id, length))) => {
                 (self.lease, self.lease_in_doubt) = (Some(id), false);
                 self.longer_lease = (length > self.config.lease).then_some(length);
-                self.writing.due = Duration::ZERO;
+                self.write_lane.due_at = Duration::ZERO;
             }
             (LeaseCall::ForNode, Ok(Response::KeptAlive)) => {
                 self.lease_in_doubt = false;
-                // Leaves a gap for the leases of notes, even if every keep-alive is slow.
-                self.leasing.tick(self.now, self.config.renew);
+                // Skipping a keep-alive that is already due leaves a gap in which the leases of
+                // notes can be granted, even if every keep-alive is slow.
+                self.lease_lane.take_due(self.now, self.config.renew);
             }
             (LeaseCall::ForNode, Ok(Response::NoSuchLease)) if self.lease.is_some() => {
                 self.lease = None;
-                self.leasing.due = Duration::ZERO;
+                self.lease_lane.due_at = Duration::ZERO;
             }
             (LeaseCall::ForNotes(length), Ok(Response::Granted(id, _))) => {
-                for note in self.outbox.values_mut() {
+                for note in self.note_outbox.values_mut() {
                     if note.lifetime == Lifetime::For(length) {
                         note.lease = Some(id);
                     }
                 }
             }
-            _ => self.leasing.failed = true,
+            _ => self.lease_lane.last_call_failed = true,
         }
     }
 }

@@ -1,35 +1,43 @@
 //! A copy of all keys below the prefix, kept up to date by reading only what has changed.
+//!
+//! # Invariants
+//!
+//! After an accepted read, the mirror has the same keys as etcd. An incremental read does not list
+//! deleted keys, so it is accepted only if etcd's count of all keys matches, and otherwise a full
+//! read follows. A deleted owner key that stayed in the mirror would confirm renewals of a lease
+//! that has ended.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::ALIVE;
+use super::ALIVE_PREFIX;
 use crate::etcd::call::{Entry, Header, Listing};
 
-/// After so many incremental reads everything is read again. They cannot show that a key went back,
-/// as it does when etcd is restored with a raised revision.
-const INCREMENTAL_READS: u32 = 64;
+/// After this many incremental reads, all keys are read again. An incremental read cannot show that
+/// a key went back to an older value, as it does when etcd is restored with a raised revision.
+const MAX_INCREMENTAL_READS: u32 = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Mirror {
     keys: BTreeMap<Arc<str>, Entry>,
     header: Header,
     incremental_reads_left: u32,
-    heard: BTreeMap<String, Duration>,
+    sign_of_life_read_at: BTreeMap<String, Duration>,
 }
 
 impl Mirror {
-    /// The revision after which the next read has to look for changes.
+    /// Counts a new read, and returns the revision after which it must list changes: zero for a
+    /// full read.
     pub(super) fn begin_read(&mut self) -> u64 {
         let left = self.incremental_reads_left.checked_sub(1);
-        self.incremental_reads_left = left.unwrap_or(INCREMENTAL_READS);
+        self.incremental_reads_left = left.unwrap_or(MAX_INCREMENTAL_READS);
         left.map_or(0, |_| self.header.revision)
     }
 
     /// Makes the next read a full one.
-    pub(super) fn distrust(&mut self) {
+    pub(super) fn require_full_read(&mut self) {
         self.incremental_reads_left = 0;
     }
 
@@ -37,17 +45,17 @@ impl Mirror {
         header.cluster == self.header.cluster && header.revision < self.header.revision
     }
 
-    /// Applies a read, and reports each key that differs. Changes nothing and returns `false` if
-    /// a `full` read is needed.
+    /// Applies a read, and calls `changed` for each key that differs. Changes nothing and returns
+    /// `false` if the read was incremental and a full read is needed.
     pub(super) fn update(
         &mut self,
         now: Duration,
         listing: Listing,
-        full: bool,
+        is_full_read: bool,
         mut changed: impl FnMut(&str),
     ) -> bool {
-        if full {
-            // etcd sorts by key.
+        if is_full_read {
+            // etcd returns the keys in sorted order, so a binary search finds them.
             self.keys.retain(|key, _| {
                 let exists = listing
                     .changed
@@ -70,9 +78,9 @@ impl Mirror {
         }
         self.header = listing.header;
         for (key, entry) in listing.changed {
-            if !full || self.keys.get(&key) != Some(&entry) {
+            if !is_full_read || self.keys.get(&key) != Some(&entry) {
                 changed(&key);
-                self.note_writer(now, &key);
+                self.record_sign_of_life(now, &key);
                 self.keys.insert(key, entry);
             }
         }
@@ -83,26 +91,30 @@ impl Mirror {
         self.keys.get(key)
     }
 
-    /// The keys of a resource.
-    pub(super) fn below(&self, resource: &str) -> impl Iterator<Item = (&Arc<str>, &Entry)> {
+    /// Iterates over the keys of a resource, with their entries.
+    pub(super) fn keys_of_resource(
+        &self,
+        resource: &str,
+    ) -> impl Iterator<Item = (&Arc<str>, &Entry)> {
         let (first, end) = (format!("{resource}/"), format!("{resource}0"));
         self.keys
             .range::<str, _>((Bound::Included(&*first), Bound::Excluded(&*end)))
     }
 
-    pub(super) fn heard(&self, node: &str) -> Option<Duration> {
-        self.heard.get(node).copied()
+    pub(super) fn last_heard_at(&self, node: &str) -> Option<Duration> {
+        self.sign_of_life_read_at.get(node).copied()
     }
 
-    fn note_writer(&mut self, now: Duration, key: &str) {
-        let of_status = || key.split_once('/')?.1.strip_prefix("notes/node-");
-        let Some(node) = key.strip_prefix(ALIVE).or_else(of_status) else {
+    /// Records a sign of life if the changed `key` is a node's alive key or its status note.
+    fn record_sign_of_life(&mut self, now: Duration, key: &str) {
+        let status_note_node = || key.split_once('/')?.1.strip_prefix("notes/node-");
+        let Some(node) = key.strip_prefix(ALIVE_PREFIX).or_else(status_note_node) else {
             return;
         };
-        if let Some(heard) = self.heard.get_mut(node) {
+        if let Some(heard) = self.sign_of_life_read_at.get_mut(node) {
             *heard = now;
         } else {
-            self.heard.insert(node.to_owned(), now);
+            self.sign_of_life_read_at.insert(node.to_owned(), now);
         }
     }
 }

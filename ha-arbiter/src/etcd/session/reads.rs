@@ -1,65 +1,76 @@
-//! One read answers every observation and renewal, and shows which keys need upkeep.
+//! Sends and processes the session's reads. One read answers every observation and renewal, and
+//! shows which keys need upkeep.
+//!
+//! # Invariants
+//!
+//! A read that confirms a renewal goes through etcd's log, and the owner key must still have the
+//! revision and the lease with which this session wrote it. Some etcd versions can return a stale
+//! read, which would let a former owner stay active beside its successor.
+//!
+//! Each upkeep change compares the revision that the read has shown for its key. A late deletion
+//! therefore cannot remove an owner key or a fence lock that was written since.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{FENCE_LOCK, Lifetime, OutgoingNote, Session, Task, failure};
+use super::{FENCE_LOCK_KEY, Lifetime, OutgoingNote, Session, Task, call_error};
 use crate::engine::{Answer, Request};
 use crate::error::{Error, ErrorKind, Result};
 use crate::etcd::call::{Change, Entry, Listing, Operation, Read, Response};
-use crate::etcd::{OWNER, RECORD, RESTORED};
+use crate::etcd::{OWNER_KEY, RECORD_KEY, RESTORED_KEY};
 
 impl<T> Session<T> {
     pub(super) fn next_read(&mut self) -> Option<Read> {
-        if self.reading.in_flight.is_some() {
+        if self.read_lane.in_flight.is_some() {
             return None;
         }
-        let mut wanted = self.reading.tick(self.now, self.config.renew);
+        let mut wanted = self.read_lane.take_due(self.now, self.config.renew);
         for pending in self.pending.iter_mut().filter(|pending| pending.is_read()) {
-            (pending.sent, wanted) = (Some(0), true);
+            (pending.position_in_call, wanted) = (Some(0), true);
         }
         if !wanted {
             return None;
         }
-        // A stale read must not prolong a lease. Whatever else follows from a read is a guarded write.
+        // A stale read must not prolong a lease, so a read for a renewal goes through etcd's log.
+        // Other reads may be stale, because a swap that is based on them fails its comparison.
         let renews = (self.pending.iter())
             .any(|pending| matches!(pending.task, Task::Request(Request::Renew(_))));
         for resource in self.resources.values_mut() {
             resource.known_before_read = resource.known;
-            resource.is_being_read = true;
+            resource.was_read_since_added = true;
         }
         Some(Read {
-            after: self.mirror.begin_read(),
-            barrier: self.went_back || renews,
+            after_revision: self.mirror.begin_read(),
+            barrier: self.last_read_was_older || renews,
         })
     }
 
     pub(super) fn handle_read(&mut self, read: Read, result: Result<Response>) {
         let Ok(Response::Read(listing)) = result else {
-            self.reachable = None;
-            self.mirror.distrust();
-            self.fail(&failure(result), |pending| {
-                pending.is_read() && pending.sent.is_some()
+            self.reachable_span = None;
+            self.mirror.require_full_read();
+            self.fail_pending(&call_error(result), |pending| {
+                pending.is_read() && pending.position_in_call.is_some()
             });
             return;
         };
         let revision = listing.header.revision;
-        if self.apply(read, listing) {
-            self.reachable = Some((self.reachable_since().unwrap_or(self.now), self.now));
+        if self.apply_read(read, listing) {
+            self.reachable_span = Some((self.reachable_since().unwrap_or(self.now), self.now));
             self.answer_reads();
             self.plan_upkeep(revision);
         } else {
-            self.mirror.distrust();
-            self.reading.due = Duration::ZERO;
+            self.mirror.require_full_read();
+            self.read_lane.due_at = Duration::ZERO;
         }
     }
 
-    /// Updates the mirror and the resources. `false`: the read has to be repeated in full.
-    fn apply(&mut self, read: Read, listing: Listing) -> bool {
+    /// Updates the mirror and the resources. Returns `false` if the read must be repeated in full.
+    fn apply_read(&mut self, read: Read, listing: Listing) -> bool {
         let header = listing.header;
         // Only a read through the log tells a restored etcd from a stale read, which is possible
         // before 3.4.42, 3.5.28 and 3.6.9.
-        self.went_back = !read.barrier
+        self.last_read_was_older = !read.barrier
             && (self.mirror.is_newer_than(header)
                 || self
                     .resources
@@ -68,20 +79,20 @@ impl<T> Session<T> {
         let mark_dirty = |key: &str| {
             let name = key.split_once('/').map_or(key, |(name, _)| name);
             if let Some(resource) = self.resources.get_mut(name) {
-                resource.dirty = true;
+                resource.needs_parsing = true;
             }
         };
-        if self.went_back
+        if self.last_read_was_older
             || !self
                 .mirror
-                .update(self.now, listing, read.after == 0, mark_dirty)
+                .update(self.now, listing, read.after_revision == 0, mark_dirty)
         {
             return false;
         }
         for resource in self
             .resources
             .values_mut()
-            .filter(|resource| resource.is_being_read)
+            .filter(|resource| resource.was_read_since_added)
         {
             resource.update(header, &self.mirror, &self.config);
         }
@@ -91,14 +102,18 @@ impl<T> Session<T> {
     fn answer_reads(&mut self) {
         for mut pending in std::mem::take(&mut self.pending) {
             let resource = &self.resources[&pending.resource];
-            if !pending.is_read() || pending.sent.take().is_none() || !resource.is_being_read {
+            if !pending.is_read()
+                || pending.position_in_call.take().is_none()
+                || !resource.was_read_since_added
+            {
                 self.pending.push(pending);
                 continue;
             }
             let result = match (&pending.task, &resource.record) {
-                // A record that cannot be parsed can still be forgotten.
+                // Only an unfit etcd fails every kind of task. A record that merely cannot be
+                // parsed can still be forgotten.
                 (_, Err(error)) if error.kind() == ErrorKind::Unfit => Err(error.clone()),
-                (Task::ReadToForget, _) => match self.mirror.get(&resource.key(RECORD)) {
+                (Task::ReadToForget, _) => match self.mirror.get(&resource.key(RECORD_KEY)) {
                     Some(record) => {
                         pending.task = Task::Forget(record.clone());
                         self.pending.push(pending);
@@ -109,7 +124,7 @@ impl<T> Session<T> {
                 (Task::Request(Request::Renew(lease)), _) => {
                     let lost =
                         |why| Err(Error::new(ErrorKind::Lost, "etcd, the owner's lease", why));
-                    match &resource.owner {
+                    match &resource.owner_entry {
                         Some(key) if key.revision == lease.0 && key.lease == self.lease => {
                             Ok(Answer::Renewed)
                         }
@@ -119,12 +134,15 @@ impl<T> Session<T> {
                 }
                 (_, record) => record.clone().map(Answer::Seen),
             };
-            self.events.push_back(pending.finish(result));
+            self.events.push_back(pending.into_event(result));
         }
     }
 
+    /// Plans the writes that the read at `revision` shows to be necessary: it deletes unrenewed
+    /// owner keys and the keys of removed resources, announces a restore, rewrites missing notes,
+    /// and takes or releases the fence lock.
     fn plan_upkeep(&mut self, revision: u64) {
-        self.upkeep.clear();
+        self.upkeep_changes.clear();
         let is_ours = |entry: &Entry| entry.lease.is_some() && entry.lease == self.lease;
         let delete =
             |key, entry: &Entry| Change::at_revision(entry.revision, Operation::Delete(key));
@@ -132,16 +150,18 @@ impl<T> Session<T> {
             Change::at_revision(0, Operation::Put(key, Arc::clone(&self.config.node), lease))
         };
         for resource in self.resources.values() {
-            if let Some(owner) = &resource.owner
+            if let Some(owner) = &resource.owner_entry
                 && is_ours(owner)
                 && self.now >= resource.claimed_until
             {
-                self.upkeep.push(delete(resource.key(OWNER), owner));
+                self.upkeep_changes
+                    .push(delete(resource.key(OWNER_KEY), owner));
             }
             if resource.is_restored() && !resource.restore_announced {
-                self.upkeep.push(put_name(resource.key(RESTORED), None));
+                self.upkeep_changes
+                    .push(put_name(resource.key(RESTORED_KEY), None));
             }
-            if !resource.is_usable() || revision < self.notes_written {
+            if !resource.is_usable() || revision < self.notes_written_revision {
                 continue;
             }
             for (key, text) in &resource.own_notes {
@@ -151,27 +171,34 @@ impl<T> Session<T> {
                     .is_some_and(|note| is_ours(note) && note.value == *text)
                 {
                     let note = OutgoingNote::new(Some(Arc::clone(text)), Lifetime::Node);
-                    self.outbox.entry(Arc::clone(key)).or_insert(note);
+                    self.note_outbox.entry(Arc::clone(key)).or_insert(note);
                 }
             }
         }
-        // Only a read that was in flight can be older than a write.
-        self.notes_written = 0;
-        for (key, entry) in self.removed.iter().flat_map(|name| self.mirror.below(name)) {
+        // Only the read that was in flight during a write of notes can be older than that write, so
+        // later reads need no comparison.
+        self.notes_written_revision = 0;
+        for (key, entry) in self
+            .removed_resources
+            .iter()
+            .flat_map(|name| self.mirror.keys_of_resource(name))
+        {
             if is_ours(entry) {
-                self.upkeep.push(delete(Arc::clone(key), entry));
+                self.upkeep_changes.push(delete(Arc::clone(key), entry));
             }
         }
-        match self.mirror.get(FENCE_LOCK) {
+        match self.mirror.get(FENCE_LOCK_KEY) {
             None if self.wants_fence_lock && self.lease.is_some() => {
-                self.upkeep.push(put_name(FENCE_LOCK.into(), self.lease));
+                self.upkeep_changes
+                    .push(put_name(FENCE_LOCK_KEY.into(), self.lease));
             }
             Some(lock)
                 if is_ours(lock)
                     && (!self.wants_fence_lock || lock.revision == self.released_fence_lock) =>
             {
                 self.released_fence_lock = lock.revision;
-                self.upkeep.push(delete(FENCE_LOCK.into(), lock));
+                self.upkeep_changes
+                    .push(delete(FENCE_LOCK_KEY.into(), lock));
             }
             _ => {}
         }

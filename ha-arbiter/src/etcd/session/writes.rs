@@ -1,29 +1,42 @@
 //! Collects swaps, notes and upkeep into one transaction.
+//!
+//! # Invariants
+//!
+//! Each swap is guarded by the revision of its own record, and its record and owner key change
+//! together or not at all. A conflict of one resource therefore affects no other resource in the
+//! batch.
+//!
+//! A swap is sent again only if etcd has said that it wrote nothing. After any other failure the
+//! caller is told that the result is unknown, because a second attempt would report a conflict with
+//! a first attempt that succeeded.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::resource::Resource;
-use super::{Lifetime, Pending, Session, SessionConfig, Task, failure};
+use super::{Lifetime, PendingTask, Session, SessionConfig, Task, call_error};
 use crate::engine::{Answer, Request};
 use crate::error::{Error, ErrorKind, Result};
 use crate::etcd::call::{Change, Header, LeaseId, Operation, Response};
-use crate::etcd::wire::{Owner, encode_record};
-use crate::etcd::{FORGOTTEN, NOTES, OWNER, RECORD, RESTORED, http, seen};
+use crate::etcd::wire::{OwnerValue, encode_record};
+use crate::etcd::{
+    FORGOTTEN, NOTES_PREFIX, OWNER_KEY, RECORD_KEY, RESTORED_KEY, http, versioned_record,
+};
 use crate::record::{Lease, Swap};
 
-/// Well below etcd's default `--max-txn-ops` of 128.
-const MAX_CHANGES: usize = 32;
+/// The limit keeps a transaction well below etcd's default `--max-txn-ops` of 128.
+const MAX_CHANGES_PER_BATCH: usize = 32;
 
+/// The changes of one write transaction, no two of which write the same key.
 #[derive(Default)]
 struct Batch(Vec<Change>);
 
 impl Batch {
     fn is_full(&self) -> bool {
-        self.0.len() >= MAX_CHANGES
+        self.0.len() >= MAX_CHANGES_PER_BATCH
     }
 
-    /// The position of the change, or `None` if it has to wait for the next batch.
+    /// Adds `change` and returns its position, or `None` if it has to wait for the next batch.
     fn add(&mut self, change: Change) -> Option<usize> {
         if self.is_full() || self.0.iter().any(|other| other.overlaps(&change)) {
             return None;
@@ -35,37 +48,40 @@ impl Batch {
 
 impl<T> Session<T> {
     pub(super) fn next_write(&mut self) -> Option<Vec<Change>> {
-        if self.writing.in_flight.is_some() {
+        if self.write_lane.in_flight.is_some() {
             return None;
         }
         let lease = self.lease.filter(|_| !self.lease_in_doubt);
         let mut batch = Batch::default();
-        let is_due = self.writing.tick(self.now, self.config.renew);
+        let is_due = self.write_lane.take_due(self.now, self.config.renew);
         if let Some(lease) = lease.filter(|_| is_due || self.shows_renewals) {
-            batch.add(Change::always(self.sign_of_life(lease)));
+            batch.add(Change::unguarded(self.sign_of_life(lease)));
         }
-        let optional = if is_due { 0 } else { batch.0.len() };
+        // A sign of life that is not due only accompanies other changes, and causes no write alone.
+        let skippable_changes = if is_due { 0 } else { batch.0.len() };
         self.add_requests(&mut batch, lease);
-        if !self.writing.failed {
-            self.read_after_write |= !self.upkeep.is_empty();
-            self.upkeep
+        if !self.write_lane.last_call_failed {
+            self.read_after_write |= !self.upkeep_changes.is_empty();
+            self.upkeep_changes
                 .retain(|change| batch.add(change.clone()).is_none());
             self.add_notes(&mut batch, lease);
         }
-        (batch.0.len() > optional).then_some(batch.0)
+        (batch.0.len() > skippable_changes).then_some(batch.0)
     }
 
     fn add_requests(&mut self, batch: &mut Batch, lease: Option<LeaseId>) {
-        if self.pending.iter().all(Pending::is_read) {
+        if self.pending.iter().all(PendingTask::is_read) {
             return;
         }
         for mut pending in std::mem::take(&mut self.pending) {
             if !pending.is_read() && !batch.is_full() {
                 let resource = &self.resources[&pending.resource];
-                match change_for(&pending.task, resource, lease, &self.config) {
-                    Ok(change) => pending.sent = change.and_then(|change| batch.add(change)),
+                match change_for_task(&pending.task, resource, lease, &self.config) {
+                    Ok(change) => {
+                        pending.position_in_call = change.and_then(|change| batch.add(change))
+                    }
                     Err(error) => {
-                        self.events.push_back(pending.finish(Err(error)));
+                        self.events.push_back(pending.into_event(Err(error)));
                         continue;
                     }
                 }
@@ -75,7 +91,7 @@ impl<T> Session<T> {
     }
 
     fn add_notes(&mut self, batch: &mut Batch, node_lease: Option<LeaseId>) {
-        for (key, note) in &mut self.outbox {
+        for (key, note) in &mut self.note_outbox {
             let lease = match note.lifetime {
                 Lifetime::Permanent => None,
                 Lifetime::Node => node_lease,
@@ -86,53 +102,55 @@ impl<T> Session<T> {
                     Some(text) => Operation::Put(Arc::clone(key), Arc::clone(text), lease),
                     None => Operation::Delete(Arc::clone(key)),
                 };
-                note.sent = batch.add(Change::always(operation)).is_some();
+                note.is_in_flight = batch.add(Change::unguarded(operation)).is_some();
             }
         }
     }
 
     pub(super) fn handle_write(&mut self, result: Result<Response>) {
-        if let Ok(Response::Written(header, held)) = result {
-            self.answer_writes(header, &held);
+        if let Ok(Response::Written(header, guards_held)) = result {
+            self.answer_writes(header, &guards_held);
             return;
         }
-        self.writing.failed = true;
-        for note in self.outbox.values_mut() {
-            (note.sent, note.lease) = (false, None);
+        self.write_lane.last_call_failed = true;
+        for note in self.note_outbox.values_mut() {
+            (note.is_in_flight, note.lease) = (false, None);
         }
         if let Ok(Response::NoSuchLease) = result {
             // Nothing was written, so the requests are sent again.
             self.lease_in_doubt = true;
-            self.leasing.due = Duration::ZERO;
+            self.lease_lane.due_at = Duration::ZERO;
             for pending in self.pending.iter_mut().filter(|pending| !pending.is_read()) {
-                pending.sent = None;
+                pending.position_in_call = None;
             }
         } else {
-            self.fail(&failure(result), |pending| {
-                !pending.is_read() && pending.sent.is_some()
+            self.fail_pending(&call_error(result), |pending| {
+                !pending.is_read() && pending.position_in_call.is_some()
             });
         }
     }
 
-    fn answer_writes(&mut self, header: Header, held: &[bool]) {
-        if self.outbox.values().any(|note| note.sent) {
-            self.outbox.retain(|_, note| !note.sent);
-            self.notes_written = header.revision;
+    fn answer_writes(&mut self, header: Header, guards_held: &[bool]) {
+        if self.note_outbox.values().any(|note| note.is_in_flight) {
+            self.note_outbox.retain(|_, note| !note.is_in_flight);
+            self.notes_written_revision = header.revision;
         }
-        let conflict = held.contains(&false);
+        let conflict = guards_held.contains(&false);
         if conflict {
-            self.mirror.distrust();
+            self.mirror.require_full_read();
         }
         if std::mem::take(&mut self.read_after_write) && !conflict {
-            self.reading.due = Duration::ZERO;
+            self.read_lane.due_at = Duration::ZERO;
         }
-        for pending in self
-            .pending
-            .extract_if(.., |pending| !pending.is_read() && pending.sent.is_some())
-        {
-            let held = pending.sent.and_then(|position| held.get(position)) == Some(&true);
+        for pending in self.pending.extract_if(.., |pending| {
+            !pending.is_read() && pending.position_in_call.is_some()
+        }) {
+            let guard_held = pending
+                .position_in_call
+                .and_then(|position| guards_held.get(position))
+                == Some(&true);
             let result = match self.resources.get_mut(&pending.resource) {
-                Some(resource) if held => answer_for(&pending.task, resource, header),
+                Some(resource) if guard_held => answer_for_task(&pending.task, resource, header),
                 _ => {
                     let object = format!("etcd, {}", pending.resource);
                     Err(Error::new(
@@ -142,43 +160,45 @@ impl<T> Session<T> {
                     ))
                 }
             };
-            self.events.push_back(pending.finish(result));
+            self.events.push_back(pending.into_event(result));
         }
     }
 }
 
-/// `None` while the task needs the node's lease and there is none.
-fn change_for(
+/// Builds the etcd change that executes `task`. Returns `None` for a read, and for an acquisition
+/// while the node has no lease.
+fn change_for_task(
     task: &Task,
     resource: &Resource,
     lease: Option<LeaseId>,
     config: &SessionConfig,
 ) -> Result<Option<Change>> {
     if resource.is_restored() {
-        return Err(http::restored());
+        return Err(http::restored_error());
     }
-    let forgotten = [NOTES, FORGOTTEN].concat();
+    let forgotten = [NOTES_PREFIX, FORGOTTEN].concat();
     let delete = |name: &str| Operation::Delete(resource.key(name));
     let put_record = |swap: &Swap| {
         encode_record(&swap.record, &resource.members, &resource.name)
-            .map(|value| Operation::Put(resource.key(RECORD), value.into(), None))
+            .map(|value| Operation::Put(resource.key(RECORD_KEY), value.into(), None))
     };
     let (expected, operations) = match task {
         Task::Request(Request::Acquire(swap)) if lease.is_some() => {
-            let owner = Owner {
+            let owner = OwnerValue {
                 epoch: swap.record.epoch,
                 machine: config.machine.as_deref(),
                 node: &config.node,
             };
-            let put_owner = Operation::Put(resource.key(OWNER), owner.to_json().into(), lease);
+            let put_owner = Operation::Put(resource.key(OWNER_KEY), owner.to_json().into(), lease);
             (
                 Some(swap.expect.0),
                 vec![put_record(swap)?, put_owner, delete(&forgotten)],
             )
         }
-        Task::Request(Request::Release(swap)) => {
-            (Some(swap.expect.0), vec![put_record(swap)?, delete(OWNER)])
-        }
+        Task::Request(Request::Release(swap)) => (
+            Some(swap.expect.0),
+            vec![put_record(swap)?, delete(OWNER_KEY)],
+        ),
         Task::Request(Request::MarkOutdated(swap) | Request::MarkCurrent(swap)) => {
             (Some(swap.expect.0), vec![put_record(swap)?])
         }
@@ -186,39 +206,41 @@ fn change_for(
             let keep = Operation::Put(resource.key(&forgotten), Arc::clone(&record.value), None);
             (
                 Some(record.revision),
-                vec![keep, delete(RECORD), delete(OWNER)],
+                vec![keep, delete(RECORD_KEY), delete(OWNER_KEY)],
             )
         }
         Task::Discard => (
             None,
-            [RECORD, OWNER, RESTORED, &forgotten].map(delete).into(),
+            [RECORD_KEY, OWNER_KEY, RESTORED_KEY, &forgotten]
+                .map(delete)
+                .into(),
         ),
         Task::Request(_) | Task::ReadToForget => return Ok(None),
     };
-    let guard = expected.map(|revision| (resource.key(RECORD), revision));
+    let guard = expected.map(|revision| (resource.key(RECORD_KEY), revision));
     Ok(Some(Change { guard, operations }))
 }
 
 /// The answer to a task whose change was made.
-fn answer_for(task: &Task, resource: &mut Resource, header: Header) -> Result<Answer> {
-    let written = |swap: &Swap, held| seen(swap.record, header.revision, held);
+fn answer_for_task(task: &Task, resource: &mut Resource, header: Header) -> Result<Answer> {
+    let written = |swap: &Swap, held| versioned_record(swap.record, header.revision, held);
     let answer = match task {
         Task::Request(Request::Acquire(swap)) => {
             Answer::Acquired(written(swap, true), Lease(header.revision))
         }
         Task::Request(Request::Release(swap)) => Answer::Seen(Some(written(swap, false))),
         Task::Request(Request::MarkOutdated(swap) | Request::MarkCurrent(swap)) => {
-            Answer::Seen(Some(written(swap, resource.held)))
+            Answer::Seen(Some(written(swap, resource.owner_key_exists)))
         }
         _ => {
             return resource
-                .learn(header, 0, false)
+                .merge_known(header, 0, false)
                 .map(|()| Answer::Seen(None));
         }
     };
     if let Answer::Acquired(seen, _) | Answer::Seen(Some(seen)) = answer {
-        resource.held = seen.held;
+        resource.owner_key_exists = seen.held;
     }
-    resource.learn(header, header.revision, false)?;
+    resource.merge_known(header, header.revision, false)?;
     Ok(answer)
 }
