@@ -61,7 +61,7 @@ killed_agent() {
 under_valgrind() {
     local runner='valgrind -q --error-exitcode=99 --leak-check=full --show-leak-kinds=definite --errors-for-leak-kinds=definite'
     some_pass test_programs "${deep_programs[lxc]}" --ignored deep_valgrind &&
-        some_pass cargo test --config "target.'cfg(all())'.runner='$runner'" -p drbd-md --test files -- a_blank_file what_is_there everything_has
+        some_pass cargo test --config "target.'cfg(all())'.runner='$runner'" -p drbd-md --test files -- a_blank_file create_refuses_to_overwrite create_overwrites_several
 }
 
 # Codecs and parsers in Rust's interpreter, which finds undefined behaviour; for a processor of each byte order.

@@ -8,7 +8,7 @@ use bounded_read::{Limit, decode_text, drain, excerpt, read, read_from, read_lin
 const FOUR: Limit = Limit::new("a word", 4);
 
 #[test]
-fn a_file_may_reach_the_limit() {
+fn a_file_is_read_up_to_the_limit_and_refused_above_it() {
     let file = tempfile::NamedTempFile::new().unwrap();
     for size in [0, 4, 5, 3 << 30] {
         file.as_file().set_len(size).unwrap();
@@ -39,7 +39,7 @@ fn the_limit_applies_to_each_line() {
 }
 
 #[test]
-fn drain_consumes_what_it_does_not_keep() {
+fn drain_keeps_bytes_up_to_the_limit_and_consumes_the_rest() {
     let mut input = &b"abcdefgh"[..];
     assert_eq!(drain(&mut input, FOUR), b"abcd");
     assert!(input.is_empty());
@@ -59,7 +59,7 @@ fn encodings_and_line_ends_read_the_same() {
 }
 
 #[test]
-fn other_encodings_are_named() {
+fn undecodable_text_is_refused_and_the_error_names_the_encoding() {
     for (bytes, cause) in [
         (&b"a\ncaf\xe9\n"[..], "UTF-8 in line 2"),
         (b"a\0b\0", "UTF-16"),
@@ -71,7 +71,7 @@ fn other_encodings_are_named() {
 }
 
 #[test]
-fn an_excerpt_keeps_both_ends() {
+fn an_excerpt_of_a_long_text_keeps_its_start_and_end() {
     let fits = "\u{e9}".repeat(800);
     assert_eq!(excerpt(&fits), fits);
     let short = excerpt(&format!("<{fits}>")).into_owned();

@@ -272,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gaps_have_no_logical_address() {
+    fn a_device_offset_between_extents_has_no_logical_address() {
         let map = DeviceMap {
             extents: vec![(10..20, 500), (30..40, 100)],
         };

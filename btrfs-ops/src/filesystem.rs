@@ -602,7 +602,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_have_names() {
+    fn block_group_flags_decode_to_kind_and_profile() {
         assert_eq!(group_kind(1), BlockGroupKind::Data);
         assert_eq!(group_kind(0x22), BlockGroupKind::System);
         assert_eq!(group_kind(4 | 1 << 49), BlockGroupKind::GlobalReserve);

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_before_is_the_parent() {
+    fn the_latest_earlier_snapshot_on_both_sides_is_chosen_as_parent() {
         // Snapshots of subvolume 1; those with the UUIDs 20, 30 and 50 are on
         // the target.
         let here = [
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn received_chains_and_the_way_back() {
+    fn a_parent_is_found_among_received_snapshots_and_when_sending_back() {
         // Both sides received 70 and 71 from a third machine.
         let here = [info(256, 2, 0, 70, 20), info(257, 3, 2, 71, 30)];
         let there = [info(300, 12, 0, 70, 5)];
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_have_changed_is_not_built_on() {
+    fn a_snapshot_writable_on_either_side_is_not_chosen_as_parent() {
         let mut here = [info(256, 2, 1, 0, 20), info(257, 3, 1, 0, 30)];
         let mut there = [info(300, 12, 0, 2, 5)];
         there[0].access = Access::ReadWrite;
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_changed_is_not_built_on() {
+    fn a_snapshot_changed_since_the_transfer_is_not_chosen_as_parent() {
         let one = info(256, 2, 1, 0, 20);
         let two = info(257, 3, 1, 0, 30);
         let why = |here: &SubvolumeInfo, there: &SubvolumeInfo| {
@@ -447,7 +447,7 @@ mod tests {
         /// For any lists: a chosen snapshot is read-only and the same on both
         /// sides, and every candidate is listed exactly once.
         #[test]
-        fn choices_hold(
+        fn any_plan_chooses_only_read_only_snapshots_that_both_sides_have(
             rows in proptest::collection::vec((1u8..9, 0u8..5, 0u8..9, 0u64..50, any::<bool>()), 1..12),
             others in proptest::collection::vec((20u8..29, 0u8..9, any::<bool>()), 0..12),
         ) {

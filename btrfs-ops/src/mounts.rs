@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows() {
+    fn mountinfo_lines_are_parsed_and_unescaped_and_short_lines_skipped() {
         let table =
             b"36 35 0:41 /sub\\040vol /mnt/a\\134b rw,noatime shared:7 - btrfs /dev/drbd0 rw\n\
             37 35 0:41 /gone//deleted /mnt/c rw - btrfs /dev/drbd0 rw\n\
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_is_survived() {
+    fn a_truncated_mountinfo_line_does_not_panic() {
         let line = b"36 35 0:41 /s\\040v /mnt rw - btrfs /dev/drbd0 rw";
         for cut in 0..line.len() {
             assert!(parse(&line[..cut]).len() <= 1);

@@ -718,7 +718,7 @@ mod tests {
     }
 
     #[test]
-    fn by_calendar() {
+    fn a_schedule_keeps_the_first_snapshot_of_each_hour_day_week_month_and_year() {
         // Every six hours for 100 days.
         let all = items(&(0..400).map(|i| i * 6).collect::<Vec<_>>());
         let judge = |policy: &str| {
@@ -756,7 +756,7 @@ mod tests {
     }
 
     #[test]
-    fn no_hour_is_lost_when_clocks_change() {
+    fn hourly_retention_loses_no_hour_at_a_daylight_saving_change() {
         // One in each hour around the change: the hour from two to three exists twice in October
         // and not at all in March; in one zone the change is half an hour.
         for (from, now) in [
@@ -814,7 +814,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_as_it_says_on_every_day() {
+    fn a_schedule_keeps_the_requested_number_of_snapshots_on_any_day() {
         // One on each Monday: at any day of the week there are four weekly ones.
         let zone = jiff::tz::TimeZone::get("Europe/Berlin").unwrap();
         let monday = date(2025, 11, 3);
@@ -899,7 +899,7 @@ mod tests {
     }
 
     #[test]
-    fn periods_of_the_calendar() {
+    fn a_calendar_schedule_counts_whole_calendar_periods_back_from_now() {
         let judge =
             |policy: &str| dates(policy.parse::<Schedule>().unwrap().judge(&daily(), &now()));
         assert_eq!(
@@ -932,7 +932,7 @@ mod tests {
     }
 
     #[test]
-    fn quarters_and_the_minimum_age() {
+    fn limits_keep_the_first_snapshot_of_a_quarter_and_those_below_the_minimum_age() {
         let quarters = Limits {
             quarterly: Range::exactly(3),
             ..Limits::default()
@@ -949,7 +949,7 @@ mod tests {
     }
 
     #[test]
-    fn pins_and_the_future() {
+    fn pinned_and_future_snapshots_are_kept_when_the_schedule_keeps_nothing() {
         let mut all = items(&[0, 1, -5]);
         all[1] = all[1].clone().pinned(Pin::LastCommon);
         let policy: Schedule = "min no".parse().unwrap();
@@ -960,7 +960,7 @@ mod tests {
     }
 
     #[test]
-    fn by_number() {
+    fn count_limits_keep_the_newest_snapshots_and_fewer_when_space_is_scarce() {
         let mut all = items(&[1, 2, 3, 4, 5, 6, 7, 8]);
         all[4] = all[4].clone().important();
         let limits = Limits {
@@ -981,7 +981,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_are_read() {
+    fn schedules_round_trip_through_text_and_malformed_ones_are_refused() {
         for text in [
             "min 48h 14d 8w *m",
             "min 2d 14d",
@@ -1055,7 +1055,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn schedules_hold(
+        fn any_schedule_keeps_pinned_snapshots_and_one_per_period_up_to_its_count(
             minutes in proptest::collection::vec(-100i64..2_000_000, 0..60),
             pins in proptest::collection::vec(any::<bool>(), 60),
             policy in schedule(),
@@ -1137,7 +1137,7 @@ mod tests {
         }
 
         #[test]
-        fn limits_hold(
+        fn any_limits_keep_at_most_their_count_and_no_more_when_space_is_scarce(
             minutes in proptest::collection::vec(0i64..2_000_000, 0..60),
             numbers in proptest::array::uniform8(0u32..8),
             age in 0u64..100_000,

@@ -280,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sweep_goes_past_what_is_no_subvolumes_state() {
+    fn the_root_tree_search_skips_keys_that_describe_no_subvolume() {
         let key = |objectid, kind, offset| Key {
             objectid,
             kind,

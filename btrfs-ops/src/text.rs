@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn text_or_bytes() {
+    fn a_name_serializes_as_a_string_if_utf8_and_as_bytes_otherwise() {
         for (name, json) in [
             (OsString::from("caf\u{e9}"), "\"caf\u{e9}\""),
             (OsString::from_vec(b"caf\xe9".to_vec()), "[99,97,102,233]"),

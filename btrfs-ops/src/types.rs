@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uuid_round_trip() {
+    fn uuids_round_trip_through_text_and_malformed_or_nil_ones_are_refused() {
         let text = "0f8a1b2c-3d4e-5f60-7182-93a4b5c6d7e8";
         let uuid: Uuid = text.parse().unwrap();
         assert_eq!(uuid.to_string(), text);
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn names() {
+    fn only_one_path_component_of_up_to_255_bytes_is_a_valid_name() {
         for name in ["a", "...", " ", "x\n", &"é".repeat(127)] {
             assert!(
                 check_name("test", OsStr::new(name)).is_ok(),
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn subvolume_ids() {
+    fn reserved_numbers_are_refused_as_subvolume_ids() {
         assert_eq!(SubvolId::new(5).unwrap(), SubvolId::TOP_LEVEL);
         assert_eq!(SubvolId::new(256).unwrap().get(), 256);
         for wrong in [0, 1, 4, 6, 255, u64::MAX] {

@@ -960,7 +960,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_that_old_headers_lack() {
+    fn the_subvol_sync_wait_ioctl_number_matches_linux_6_13() {
         // _IOW(0x94, 65, 16 bytes), Linux 6.13, include/uapi/linux/btrfs.h.
         if cfg!(any(target_arch = "x86_64", target_arch = "aarch64")) {
             assert_eq!(SUBVOL_SYNC_WAIT.number(), 0x4010_9441);
@@ -968,7 +968,7 @@ mod tests {
     }
 
     #[test]
-    fn names_keep_their_nul() {
+    fn a_name_that_leaves_no_room_for_its_nul_is_refused() {
         let mut buffer = [0u8; 4];
         assert_eq!(put_name(&mut buffer, b"abc"), Ok(()));
         assert_eq!(buffer, *b"abc\0");

@@ -22,7 +22,7 @@ fn written(version: Version) -> Vec<u8> {
 }
 
 #[test]
-fn every_command_there_and_back() {
+fn every_stream_command_round_trips_in_both_versions() {
     for version in [Version::V1, Version::V2] {
         let bytes = written(version);
         let mut reader = Reader::new(&bytes[..]);
@@ -73,7 +73,7 @@ fn boundaries(bytes: &[u8]) -> Vec<usize> {
 }
 
 #[test]
-fn checksums_are_the_kernels() {
+fn written_checksums_equal_independently_computed_ones() {
     let bytes = written(Version::V1);
     let mut repaired = bytes.clone();
     repair(&mut repaired);
@@ -81,7 +81,7 @@ fn checksums_are_the_kernels() {
 }
 
 #[test]
-fn every_cut_and_every_changed_byte_is_refused() {
+fn a_truncated_stream_or_one_with_a_changed_byte_is_refused() {
     let mut bytes = written(Version::V2);
     // Without the long write, which is like the others.
     let at = boundaries(&bytes);
@@ -165,19 +165,19 @@ fn mutations(count: u64, seed: u64) {
 }
 
 #[test]
-fn mutated_streams_are_survived() {
+fn mutated_streams_do_not_panic() {
     mutations(1000, 1);
 }
 
 #[test]
 #[ignore = "deep: a million mutated streams"]
-fn deep_mutated_streams_are_survived() {
+fn deep_mutated_streams_do_not_panic() {
     let count = std::env::var("STREAM_MUTATIONS").map_or(500_000, |count| count.parse().unwrap());
     mutations(count, 2);
 }
 
 #[test]
-fn lengths_at_their_limits() {
+fn a_command_of_the_maximum_length_is_accepted_and_a_longer_one_refused() {
     let path = Path::new("f");
     for (version, most) in [(Version::V1, 65536 - 10), (Version::V2, (1 << 20) - 10)] {
         // path: 4 + 1, offset: 4 + 8, content: 4, or 2 in version 2
@@ -215,7 +215,7 @@ fn lengths_at_their_limits() {
 }
 
 #[test]
-fn paths_that_lead_out_are_not_verified() {
+fn verify_refuses_paths_that_leave_the_subvolume() {
     let long = "x".repeat(256);
     let deep = "d/".repeat(2100) + "d";
     let wrong = [

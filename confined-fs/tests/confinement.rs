@@ -95,7 +95,7 @@ fn no_path_leaves_the_root() {
 }
 
 #[test]
-fn a_tree_that_changes_meanwhile_leads_nowhere() {
+fn swapping_a_directory_during_a_copy_exposes_no_file_outside_the_root() {
     let scene = Scene::new();
     let (root, before) = (scene.dir("root"), scene.host());
     root.replace("real/marker", b"own", 0o644, None).unwrap();
@@ -145,7 +145,7 @@ fn a_walk_does_not_follow_a_directory_that_is_moved_out() {
 }
 
 #[test]
-fn depth_is_unlimited() {
+fn a_tree_of_1500_nested_directories_is_copied_and_removed() {
     let scene = Scene::new();
     let deep: PathBuf = std::iter::repeat_n("directory", 1500).collect();
     let (root, to) = (scene.dir("root"), scene.dir("copy"));

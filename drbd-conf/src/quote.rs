@@ -230,12 +230,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keywords_are_in_their_order() {
+    fn the_keyword_table_is_sorted() {
         assert!(KEYWORDS.is_sorted());
     }
 
     #[test]
-    fn names_get_quotes_where_a_scanner_sees_something_else() {
+    fn names_that_look_like_keywords_numbers_or_addresses_are_quoted() {
         for plain in [
             "alpha",
             "r0",
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_bare_where_they_have_to_be() {
+    fn option_values_are_quoted_unless_drbdadm_needs_them_bare() {
         assert_eq!(value_of("tcp-cork", "no"), "no");
         assert_eq!(value_of("usage-count", "ask"), "ask");
         assert_eq!(value_of("split-brain", "no"), "\"no\"");

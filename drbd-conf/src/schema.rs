@@ -687,7 +687,7 @@ mod tests {
     }
 
     #[test]
-    fn every_option_stands_once_in_its_order() {
+    fn the_option_table_is_sorted_and_has_no_duplicates() {
         let order = |s: &Spec| (s.section as u8, s.name);
         for pair in SPECS.windows(2) {
             assert!(order(&pair[0]) < order(&pair[1]), "{}", pair[1].name);
@@ -695,7 +695,7 @@ mod tests {
     }
 
     #[test]
-    fn misspelt_names_are_recognised() {
+    fn a_misspelt_option_gets_the_similar_name_as_suggestion() {
         assert_eq!(similar(Section::Net, "shared-secrt"), Some("shared-secret"));
         assert_eq!(similar(Section::Disk, "resinc-rate"), Some("resync-rate"));
         assert_eq!(similar(Section::Net, "xyz"), None);

@@ -510,7 +510,7 @@ fn three(without: &[&str]) -> NodeView {
 }
 
 #[test]
-fn a_new_peer_is_connected_before_the_lost_one_is_taken_away() {
+fn a_new_peer_is_connected_before_the_replaced_peer_is_deleted() {
     let words = |wanted: &NodeView, now: &NodeView| -> Vec<String> {
         let (now, _) = running(now, Dialect::V9);
         let steps = wanted.adjust(Some(&now), Dialect::V9).unwrap();
@@ -560,7 +560,7 @@ fn alone_or_not(both: bool, more: &str) -> NodeView {
 }
 
 #[test]
-fn the_bitmap_is_there_before_the_peer_that_needs_it() {
+fn the_bitmap_is_enabled_before_the_first_peer_is_added() {
     let words = |wanted: &NodeView, now: &Running| -> Vec<String> {
         let steps = wanted.adjust(Some(now), Dialect::V9).unwrap();
         let name = |s: drbd_conf::Step| match ours(s, Dialect::V9) {
@@ -590,7 +590,7 @@ fn the_bitmap_is_there_before_the_peer_that_needs_it() {
 }
 
 #[test]
-fn what_a_kernel_lacks_is_left_out_with_a_word() {
+fn options_that_a_drbd_release_lacks_are_omitted_and_reported() {
     let more = "options { quorum majority; on-suspended-primary-outdated force-secondary; }
         net { tls yes; load-balance-paths yes; timeout 50; }
         disk { resync-without-replication no; peer-tiebreaker no; resync-rate 10M; discard-granularity 4k; }";
@@ -640,7 +640,7 @@ fn what_a_kernel_lacks_is_left_out_with_a_word() {
 }
 
 #[test]
-fn a_host_that_breaks_no_tie() {
+fn tiebreaker_no_on_a_host_becomes_peer_tiebreaker_no_on_its_peers() {
     let text = |last: &str, of_c: &str| {
         format!(
             "resource r0 {{ volume 0 {{ device minor 1; disk /dev/x; }}
@@ -681,18 +681,18 @@ fn a_host_that_breaks_no_tie() {
 }
 
 #[test]
-fn adjustments_are_those_of_drbdadm_84() {
+fn adjust_steps_match_drbdadm_84() {
     compare(Dialect::V84, common::cases(60));
 }
 
 #[test]
-fn adjustments_are_those_of_drbdadm_9() {
+fn adjust_steps_match_drbdadm_9() {
     compare(Dialect::V9, common::cases(60));
 }
 
 #[test]
 #[ignore = "deep: more of the same"]
-fn deep_adjustments_are_those_of_drbdadm() {
+fn deep_adjust_steps_match_drbdadm() {
     for dialect in [Dialect::V84, Dialect::V9] {
         compare(dialect, common::cases(1000));
     }
@@ -700,7 +700,7 @@ fn deep_adjustments_are_those_of_drbdadm() {
 
 /// DRBD counts a diskless peer as a vote until it knows that the peer needs no bitmap.
 #[test]
-fn a_peer_has_its_settings_before_it_is_met() {
+fn a_diskless_peer_gets_bitmap_no_before_the_connect() {
     let host = |name: &str, id: u8, disk: &str| {
         format!(
             "on {name} {{ node-id {id}; address 10.9.8.{id}:7000; volume 0 {{ device minor 0; disk {disk}; meta-disk internal; }} }}\n"

@@ -559,7 +559,7 @@ fn of_dry_run(line: &str) -> Option<String> {
 }
 
 #[test]
-fn verbs_are_those_of_drbdadm() {
+fn the_steps_of_each_command_match_drbdadm() {
     type Verb = (&'static str, fn(&NodeView) -> drbd_conf::Result<Vec<Step>>);
     const V9: Dialect = Dialect::V9;
     let verbs: &[Verb] = &[
@@ -650,7 +650,7 @@ fn up(config: &Config, node: &str, dialect: Dialect) -> Option<Vec<plain::Plain>
 }
 
 #[test]
-fn names_of_hosts_are_taken_as_by_drbdadm() {
+fn host_names_are_matched_to_the_node_as_by_drbdadm() {
     let Some(drbdadm) = drbdadm() else { return };
     let drbdadm_84 = testkit::drbd_utils::find("DRBDADM84", "drbdadm-84").map(|program| Oracle {
         program,
@@ -761,7 +761,7 @@ fn one_replica_has_no_connection_and_needs_no_address() {
 }
 
 #[test]
-fn what_is_dumped_has_the_quotes_that_drbdadm_needs() {
+fn a_dump_quotes_names_and_values_so_that_drbdadm_reads_them() {
     let (Some(v9), Some(v84)) = (
         drbdadm(),
         testkit::drbd_utils::find("DRBDADM84", "drbdadm-84"),
@@ -810,7 +810,7 @@ resource \"{name}\" {{ net {{ protocol C; cram-hmac-alg sha1; shared-secret \"{v
 }
 
 #[test]
-fn what_cannot_be_done_is_said() {
+fn unknown_interfaces_and_unsupported_dump_or_proxy_setups_are_errors() {
     let text = |more: &str, interface: &str| {
         format!(
             "resource r0 {{ device /dev/drbd0; disk /dev/vdb; {more} \

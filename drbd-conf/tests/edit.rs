@@ -14,7 +14,7 @@ const SEED: &str = include_str!("../../testing/story/seed/drbd.conf");
 const COMMON: &str = include_str!("../../testing/story/seed/drbd.d/global_common.conf");
 
 #[test]
-fn the_defects_of_the_seed_are_edited_away_and_nothing_else() {
+fn edits_fix_the_sample_configuration_and_keep_all_other_lines() {
     let mut main = Document::parse(SEED, "drbd.conf").unwrap();
     for r in ["resource r0", "resource r1"] {
         assert!(main.remove(&[r, "startup"], "become-primary-on").unwrap());
@@ -94,7 +94,7 @@ fn the_defects_of_the_seed_are_edited_away_and_nothing_else() {
 }
 
 #[test]
-fn layout_is_kept_in_every_form() {
+fn setting_an_option_keeps_the_layout_and_comments_of_the_file() {
     let edit = |text: &str, block: &[&str], keyword: &str, value: &str| {
         let mut d = Document::parse(text, "x").unwrap();
         d.set(block, keyword, value).unwrap();
@@ -149,7 +149,7 @@ fn layout_is_kept_in_every_form() {
 }
 
 #[test]
-fn old_forms_are_rewritten() {
+fn modernize_rewrites_deprecated_options_and_keeps_comments() {
     let old = "common {\n  syncer { rate 10M; verify-alg sha1; use-rle; cpu-mask 3; } # then\n  \
                disk { no-disk-flushes; use-bmbv; }\n}\nresource r0 {\n  net { no-tcp-cork; }\n  \
                handlers { outdate-peer \"/bin/x y\"; }\n}\n";
@@ -180,7 +180,7 @@ fn old_forms_are_rewritten() {
 }
 
 #[test]
-fn a_new_file_is_taken_by_drbdadm() {
+fn a_generated_resource_file_is_accepted_by_drbdadm() {
     let two = ResourceFile::new("r0")
         .set(Section::Net, "protocol", "C")
         .set(Section::Net, "shared-secret", "a \"b\" \\c")

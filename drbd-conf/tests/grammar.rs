@@ -47,7 +47,7 @@ fn an_error_shows_line_column_and_expectation() {
 }
 
 #[test]
-fn errors_point_to_their_place() {
+fn errors_point_to_the_line_and_column_of_the_mistake() {
     for (text, kind, at, expected) in [
         (
             "resource r0 {",
@@ -184,7 +184,7 @@ fn errors_point_to_their_place() {
 }
 
 #[test]
-fn errors_in_a_resource_point_to_their_place() {
+fn errors_in_a_resource_give_the_line_and_column_of_the_mistake() {
     for (extra, at, expected) in [
         (
             "on alpha { address 10.0.0.3:1; }",
@@ -271,7 +271,7 @@ fn errors_in_a_resource_point_to_their_place() {
 }
 
 #[test]
-fn devices_are_checked() {
+fn devices_are_refused_unless_name_and_minor_are_valid_and_agree() {
     let host = |device: &str| {
         format!(
             "resource r {{ on a {{ {device} disk /dev/x; meta-disk internal; address 1.2.3.4:5; }} }}"
@@ -309,7 +309,7 @@ fn devices_are_checked() {
 }
 
 #[test]
-fn a_slot_for_metadata_has_no_limit_but_the_drivers() {
+fn a_meta_disk_index_is_accepted_up_to_i32_max() {
     let host = |slot: &str| {
         format!(
             "resource r {{ on a {{ device minor 1; disk /dev/x; meta-disk /dev/md[{slot}]; address 1.2.3.4:5; }} }}"
@@ -327,7 +327,7 @@ fn a_slot_for_metadata_has_no_limit_but_the_drivers() {
 }
 
 #[test]
-fn a_template_stands_for_common() {
+fn a_template_file_replaces_the_common_section() {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
     let conf = dir.path().join("drbd.conf");
@@ -362,7 +362,7 @@ fn a_template_stands_for_common() {
 }
 
 #[test]
-fn what_is_stacked_is_on_the_hosts_below() {
+fn a_stacked_resource_resolves_on_the_hosts_of_the_lower_resource() {
     let upper = |name: &str, n: u32| {
         format!(
             "resource {name} {{ stacked-on-top-of r0 {{ device /dev/drbd1{n}; address 10.0.2.1:779{n}; }} \
@@ -417,7 +417,7 @@ fn a_secret_is_masked_in_errors() {
 }
 
 #[test]
-fn forms_of_nine_are_taken() {
+fn syntax_forms_of_drbd_9_are_accepted() {
     let config = parse(
         r#"
 # comment {
@@ -510,7 +510,7 @@ resource upper {
 }
 
 #[test]
-fn old_forms_are_taken_with_a_warning() {
+fn deprecated_forms_are_accepted_with_a_warning() {
     let config = parse(&with(
         "syncer { rate 10M; al-extents 257; verify-alg sha1; use-rle; cpu-mask 3; after r0; } \
          disk { no-disk-barrier; no-md-flushes; use-bmbv; } net { no-tcp-cork; } \
@@ -544,7 +544,7 @@ fn old_forms_are_taken_with_a_warning() {
 }
 
 #[test]
-fn what_is_more_specific_wins_as_in_drbdadm() {
+fn options_are_inherited_with_the_precedence_of_drbdadm() {
     let config = parse(
         "common { disk { resync-rate 1M; c-max-rate 10M; md-flushes no; } net { timeout 10; } }
          resource r {
@@ -595,7 +595,7 @@ fn resync_after_becomes_a_minor_of_the_node() {
 }
 
 #[test]
-fn volumes_that_wait_for_each_other_are_found() {
+fn a_resync_after_cycle_gives_a_warning() {
     // Each waits for another one, on both nodes or only on the first.
     let config = |waits: &[(&str, &str)]| {
         let resource = |(n, (common, first)): (usize, &(&str, &str))| {
@@ -651,7 +651,7 @@ fn volumes_that_wait_for_each_other_are_found() {
 }
 
 #[test]
-fn paths_that_cannot_be_told_apart_are_found() {
+fn paths_that_differ_only_in_the_peers_port_give_a_collision_warning() {
     let found = |ports: [(u16, u16); 2], peers: [&str; 2]| -> usize {
         let connection = |n: usize| {
             let (mine, theirs) = ports[n];
@@ -722,7 +722,7 @@ fn includes_are_relative_sorted_and_read_once() {
 }
 
 #[test]
-fn deep_nesting_is_refused_and_wide_files_are_not() {
+fn excessive_nesting_is_refused_and_2000_resources_are_accepted() {
     let (kind, _, shown) = fails(&"a {".repeat(100_000));
     assert_eq!(kind, ErrorKind::Syntax);
     assert!(shown.contains("nested"), "{shown}");
@@ -738,7 +738,7 @@ fn deep_nesting_is_refused_and_wide_files_are_not() {
 }
 
 #[test]
-fn comments_in_any_encoding_are_passed_over() {
+fn non_utf8_bytes_are_accepted_in_comments_and_refused_in_values() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("x.conf");
     fs::write(&path, b"# caf\xe9 {\nskip { }\n").unwrap();

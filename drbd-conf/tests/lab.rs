@@ -86,7 +86,13 @@ fn while_cut_off(lab: &Lab, lost: &str, watching: &str, quorum: &str) {
     let (wire, node) = (lab.wire("repl"), lab.node(watching));
     let others = || NAMES.into_iter().filter(|name| *name != lost);
     std::thread::scope(|scope| {
-        let watch = scope.spawn(|| in_node(&node, "inner_watch_quorum", quorum));
+        let watch = scope.spawn(|| {
+            in_node(
+                &node,
+                "inner_events_report_quorum_kept_or_lost_while_a_peer_is_cut_off",
+                quorum,
+            )
+        });
         wait_for(&node, "watching");
         for other in others() {
             wire.cut(lost, other);
@@ -96,7 +102,11 @@ fn while_cut_off(lab: &Lab, lost: &str, watching: &str, quorum: &str) {
         wire.heal_all();
         watch.join().unwrap();
     });
-    on_each(lab, NAMES, "inner_all_current");
+    on_each(
+        lab,
+        NAMES,
+        "inner_both_peers_connect_and_all_disks_become_up_to_date",
+    );
 }
 
 fn wait_for(node: &Node, word: &str) {
@@ -130,32 +140,69 @@ fn drbd84_refuses_three_nodes() {
     for third in ["", "volume 0 { disk none; }"] {
         node.write_file(CONF, conf("node3", 2, third), 0o600)
             .unwrap();
-        node.run_test("inner_too_many_for_84").unwrap();
+        node.run_test("inner_up_of_three_nodes_is_refused_for_drbd_84")
+            .unwrap();
     }
 }
 
 #[test]
 #[ignore = "needs DRBD 9"]
-fn drbd9_three_data_nodes() {
+fn drbd9_three_data_nodes_replicate_and_an_isolated_node_loses_quorum() {
     // A third node that was lost before it ever connected.
     let Some(lab) = lab("drbd-conf-three", 3, &conf("gone", 3, "")) else {
         return;
     };
-    on_each(&lab, ["node1", "node2"], "inner_adjust");
-    in_node(&lab.node("node1"), "inner_initialize", "");
+    on_each(
+        &lab,
+        ["node1", "node2"],
+        "inner_adjust_converges_and_the_primary_keeps_quorum",
+    );
+    in_node(
+        &lab.node("node1"),
+        "inner_initialize_starts_the_first_sync_from_this_node",
+        "",
+    );
     for name in NAMES {
         let node = lab.node(name);
         node.write_file(CONF, conf("node3", 2, ""), 0o600).unwrap();
     }
-    on_each(&lab, NAMES, "inner_adjust");
-    on_each(&lab, NAMES, "inner_all_current");
-    on_each(&lab, NAMES, "inner_nothing_to_adjust");
-    in_node(&lab.node("node1"), "inner_demote", "");
+    on_each(
+        &lab,
+        NAMES,
+        "inner_adjust_converges_and_the_primary_keeps_quorum",
+    );
+    on_each(
+        &lab,
+        NAMES,
+        "inner_both_peers_connect_and_all_disks_become_up_to_date",
+    );
+    on_each(
+        &lab,
+        NAMES,
+        "inner_neither_this_crate_nor_drbdadm_finds_anything_to_adjust",
+    );
+    in_node(
+        &lab.node("node1"),
+        "inner_demotion_to_secondary_succeeds",
+        "",
+    );
     for (name, round) in NAMES.into_iter().zip(["1", "2", "3"]) {
-        in_node(&lab.node(name), "inner_serve", round);
+        in_node(
+            &lab.node(name),
+            "inner_a_new_primary_reads_the_previous_primarys_write",
+            round,
+        );
     }
-    in_node(&lab.node("node3"), "inner_metadata_put_back", "");
-    on_each(&lab, NAMES, "inner_all_current");
+    in_node(
+        &lab.node("node3"),
+        "inner_metadata_restored_from_a_dump_needs_no_resync",
+        "",
+    );
+    on_each(
+        &lab,
+        NAMES,
+        "inner_both_peers_connect_and_all_disks_become_up_to_date",
+    );
     // One of three nodes has no quorum alone; the others keep theirs.
     while_cut_off(&lab, "node1", "node1", "lost");
     while_cut_off(&lab, "node1", "node2", "kept");
@@ -163,18 +210,42 @@ fn drbd9_three_data_nodes() {
 
 #[test]
 #[ignore = "needs DRBD 9"]
-fn drbd9_two_data_nodes_and_one_without_a_disk() {
+fn drbd9_a_diskless_third_node_keeps_quorum_when_a_data_node_is_cut_off() {
     let without = |more: &str| conf("node3", 2, &format!("volume 0 {{ disk none; {more} }}"));
     let Some(lab) = lab("drbd-conf-diskless", 2, &without("")) else {
         return;
     };
-    on_each(&lab, NAMES, "inner_adjust");
-    in_node(&lab.node("node1"), "inner_initialize", "");
-    on_each(&lab, NAMES, "inner_all_current");
-    on_each(&lab, NAMES, "inner_nothing_to_adjust");
-    in_node(&lab.node("node1"), "inner_demote", "");
+    on_each(
+        &lab,
+        NAMES,
+        "inner_adjust_converges_and_the_primary_keeps_quorum",
+    );
+    in_node(
+        &lab.node("node1"),
+        "inner_initialize_starts_the_first_sync_from_this_node",
+        "",
+    );
+    on_each(
+        &lab,
+        NAMES,
+        "inner_both_peers_connect_and_all_disks_become_up_to_date",
+    );
+    on_each(
+        &lab,
+        NAMES,
+        "inner_neither_this_crate_nor_drbdadm_finds_anything_to_adjust",
+    );
+    in_node(
+        &lab.node("node1"),
+        "inner_demotion_to_secondary_succeeds",
+        "",
+    );
     for (name, round) in NAMES.into_iter().zip(["1", "2", "3"]) {
-        in_node(&lab.node(name), "inner_serve", round);
+        in_node(
+            &lab.node(name),
+            "inner_a_new_primary_reads_the_previous_primarys_write",
+            round,
+        );
     }
     // The diskless node decides the majority.
     while_cut_off(&lab, "node2", "node1", "kept");
@@ -184,7 +255,11 @@ fn drbd9_two_data_nodes_and_one_without_a_disk() {
         let file = without("tiebreaker no;");
         node.write_file(CONF, file, 0o600).unwrap();
     }
-    on_each(&lab, ["node1", "node2"], "inner_adjust");
+    on_each(
+        &lab,
+        ["node1", "node2"],
+        "inner_adjust_converges_and_the_primary_keeps_quorum",
+    );
     let release = lab.node("node1").read_file("/sys/module/drbd/version");
     let release = String::from_utf8(release.unwrap()).unwrap();
     let release = drbd_nl::Release::parse(release.trim());
@@ -230,7 +305,7 @@ fn steps(drbd: &Drbd) -> Vec<Step> {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_too_many_for_84() {
+fn inner_up_of_three_nodes_is_refused_for_drbd_84() {
     let error = view().up(Dialect::V84).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::UnknownNode, "{error}");
     // With names that 8.4 accepts there are still too many peers.
@@ -246,7 +321,7 @@ fn inner_too_many_for_84() {
 /// Runs the steps of an adjustment; a second adjustment must find nothing. A Primary keeps its quorum all the time.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_adjust() {
+fn inner_adjust_converges_and_the_primary_keeps_quorum() {
     let drbd = Drbd::open().unwrap();
     let before = drbd.snapshot(DEADLINE).unwrap();
     let primary = before
@@ -279,7 +354,7 @@ fn inner_adjust() {
 /// `drbdadm` also finds nothing to adjust.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_nothing_to_adjust() {
+fn inner_neither_this_crate_nor_drbdadm_finds_anything_to_adjust() {
     assert_eq!(steps(&Drbd::open().unwrap()), []);
     let theirs = Command::new("drbdadm")
         .args(["-d", "adjust", "all"])
@@ -296,7 +371,7 @@ fn connected(state: &State) -> usize {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_initialize() {
+fn inner_initialize_starts_the_first_sync_from_this_node() {
     let drbd = Drbd::open().unwrap();
     let mut watcher = drbd.watch().unwrap();
     let disks = |state: &State| {
@@ -316,7 +391,7 @@ fn inner_initialize() {
 /// Both peers are connected, and all disks have the same data.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_all_current() {
+fn inner_both_peers_connect_and_all_disks_become_up_to_date() {
     let mut watcher = Drbd::open().unwrap().watch().unwrap();
     let current = |disk: DiskState, without: Option<bool>| match without {
         Some(true) => disk == DiskState::Diskless,
@@ -338,7 +413,7 @@ fn inner_all_current() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_demote() {
+fn inner_demotion_to_secondary_succeeds() {
     let resource = ResourceName::new("r0").unwrap();
     let drbd = Drbd::open().unwrap();
     drbd.secondary(&resource, DEADLINE).unwrap().done().unwrap();
@@ -347,7 +422,7 @@ fn inner_demote() {
 /// Becomes Primary, reads what the previous Primary has written, and writes.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_serve() {
+fn inner_a_new_primary_reads_the_previous_primarys_write() {
     let resource = ResourceName::new("r0").unwrap();
     let drbd = Drbd::open().unwrap();
     drbd.primary(&resource, DEADLINE).unwrap().done().unwrap();
@@ -363,13 +438,13 @@ fn inner_serve() {
     device.write_all_at(&[round; 4096], 0).unwrap();
     device.sync_all().unwrap();
     drop(device);
-    inner_demote();
+    inner_demotion_to_secondary_succeeds();
 }
 
 /// A node is taken down, its metadata saved as text, wiped and restored: no resync is needed.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_metadata_put_back() {
+fn inner_metadata_restored_from_a_dump_needs_no_resync() {
     let drbd = Drbd::open().unwrap();
     let resource = ResourceName::new("r0").unwrap();
     let down = Operation::Down { resource };
@@ -390,8 +465,8 @@ fn inner_metadata_put_back() {
         lines.map(str::to_owned).collect()
     };
     assert_eq!(said(&put_back), said(&kept));
-    inner_adjust();
-    inner_all_current();
+    inner_adjust_converges_and_the_primary_keeps_quorum();
+    inner_both_peers_connect_and_all_disks_become_up_to_date();
     let state = drbd.snapshot(DEADLINE).unwrap();
     for peer in r0(&state).connections.iter().flat_map(|c| &c.peer_devices) {
         assert_eq!(peer.statistics.received.0, 0, "{peer:?}");
@@ -401,7 +476,7 @@ fn inner_metadata_put_back() {
 /// Reports changes of the quorum by events while a peer is disconnected.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_watch_quorum() {
+fn inner_events_report_quorum_kept_or_lost_while_a_peer_is_cut_off() {
     let drbd = Drbd::open().unwrap();
     let mut watcher = drbd.watch().unwrap();
     let quorum = |state: &State| r0(state).devices[0].quorum;

@@ -60,7 +60,7 @@ fn one(section: Section, name: &str, value: &str) -> String {
 }
 
 #[test]
-fn what_a_release_does_not_read_is_known_for_every_option() {
+fn is_read_by_agrees_with_each_drbdadm_release_for_every_option() {
     let Some(readers) = readers() else { return };
     let (mut tried, mut refused) = (0, [0, 0]);
     for (section, name, values) in every_option() {
@@ -84,7 +84,7 @@ fn what_a_release_does_not_read_is_known_for_every_option() {
 }
 
 #[test]
-fn every_option_is_made_to_fit_each_release() {
+fn fit_makes_every_option_readable_by_each_drbdadm_release() {
     let Some(readers) = readers() else { return };
     for (section, name, values) in every_option() {
         for value in values {
@@ -112,7 +112,7 @@ fn every_option_is_made_to_fit_each_release() {
 }
 
 #[test]
-fn what_is_no_option_is_known_too() {
+fn sections_and_statements_are_judged_and_fitted_for_each_drbdadm_release() {
     let Some(readers) = readers() else { return };
     let node_id = with("", "node-id 0;").replace("7788; }\n}", "7788; node-id 1; }\n}");
     let connection = "connection { host alpha; host beta; net { timeout 60; } }";
@@ -178,7 +178,7 @@ fn what_is_no_option_is_known_too() {
 }
 
 #[test]
-fn one_option_with_two_values_is_refused_by_9_and_made_one() {
+fn an_option_given_twice_is_refused_by_drbdadm_9_and_merged_by_fit() {
     let Some(readers) = readers() else { return };
     let no_ids = with("", "").replace("device", "connection { host alpha; host beta; } device");
     let same_ids = with("", "node-id 1;").replace("7788; }\n}", "7788; node-id 1; }\n}");

@@ -65,7 +65,7 @@ fn try_all(text: &str) {
 }
 
 #[test]
-fn the_texts_that_are_mutated_parse() {
+fn the_unmutated_sample_texts_are_parsed_without_a_panic() {
     for text in [SEED, COMMON, NINE] {
         try_all(text);
     }
@@ -73,7 +73,7 @@ fn the_texts_that_are_mutated_parse() {
 }
 
 #[test]
-fn every_cut_is_answered() {
+fn truncated_files_parse_or_give_diagnostics_without_a_panic() {
     for text in [SEED, COMMON, NINE] {
         for (cut, _) in text.char_indices() {
             try_all(&text[..cut]);
@@ -128,17 +128,17 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 3000, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn random_text_is_answered(text in "\\PC{0,200}") {
+    fn random_text_parses_or_gives_diagnostics_without_a_panic(text in "\\PC{0,200}") {
         try_all(&text);
     }
 
     #[test]
-    fn random_words_are_answered(words in prop::collection::vec(prop::sample::select(WORDS), 0..40)) {
+    fn random_keywords_parse_or_give_diagnostics_without_a_panic(words in prop::collection::vec(prop::sample::select(WORDS), 0..40)) {
         try_all(&words.concat());
     }
 
     #[test]
-    fn mutated_files_are_answered(
+    fn mutated_files_parse_or_give_diagnostics_without_a_panic(
         which in 0usize..3,
         edits in prop::collection::vec((any::<prop::sample::Index>(), 0usize..8, prop::sample::select(WORDS)), 1..6),
     ) {

@@ -11,7 +11,7 @@ fn seed() -> PathBuf {
 }
 
 #[test]
-fn it_parses_with_warnings() {
+fn the_sample_configuration_parses_with_the_expected_warnings() {
     let config = Config::load(seed()).unwrap();
     let mut codes: Vec<_> = config.warnings().iter().map(|w| w.code).collect();
     codes.sort_unstable();
@@ -57,7 +57,7 @@ fn it_parses_with_warnings() {
 }
 
 #[test]
-fn it_resolves_for_each_node() {
+fn the_sample_configuration_resolves_to_a_nodes_volumes_and_peer() {
     let config = Config::load(seed()).unwrap();
     let r1 = config.require("r1").unwrap();
     let view = r1.for_node("node2").unwrap();
@@ -86,7 +86,7 @@ fn it_resolves_for_each_node() {
 }
 
 #[test]
-fn the_secret_is_nowhere_to_be_seen() {
+fn the_shared_secret_is_hidden_in_debug_and_display_output() {
     let config = Config::load(seed()).unwrap();
     let view = config.require("r0").unwrap().for_node("node1").unwrap();
     let secret = view.peer().unwrap().net.get("shared-secret").unwrap();
@@ -102,7 +102,7 @@ fn the_secret_is_nowhere_to_be_seen() {
 
 #[cfg(feature = "drbd-nl")]
 #[test]
-fn it_becomes_the_operations_of_drbdadm() {
+fn the_sample_configuration_gives_the_same_operations_as_drbdadm() {
     use drbd_nl::Dialect;
     let config = Config::load(seed()).unwrap();
     let view = config.require("r1").unwrap().for_node("node2").unwrap();

@@ -315,13 +315,13 @@ mod tests {
     }
 
     #[test]
-    fn stripes_are_visited_in_turn() {
+    fn consecutive_transactions_alternate_between_stripes() {
         let order: Vec<usize> = (0..8).map(|t| block_of(t, 2, 4)).collect();
         assert_eq!(order, [0, 4, 1, 5, 2, 6, 3, 7]);
     }
 
     #[test]
-    fn the_span_goes_round_the_end_of_the_numbers() {
+    fn the_transaction_span_stays_in_order_when_the_number_wraps() {
         let mut span = None;
         for (at, number) in [(0, 1), (1, 2), (2, u32::MAX - 1), (3, u32::MAX), (4, 0)] {
             span = Span::extend(span, at, number);

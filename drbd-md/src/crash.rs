@@ -101,7 +101,7 @@ fn at_every_write<T>(
 }
 
 #[test]
-fn a_new_superblock_replaces_the_old_one_at_once() {
+fn an_interrupted_superblock_change_leaves_the_old_or_the_new_one() {
     let image = Image::new(MIB);
     let clean = used(&image, &CreateOptions::default(), true);
     let v09 = Image::new(MIB);
@@ -130,7 +130,7 @@ fn a_new_superblock_replaces_the_old_one_at_once() {
 }
 
 #[test]
-fn create_over_old_metadata_leaves_it_or_says_so() {
+fn interrupted_create_leaves_the_old_metadata_or_can_be_completed() {
     for (old, new) in [
         (CreateOptions::default(), CreateOptions::v09(5)),
         (CreateOptions::v09(5), CreateOptions::default()),
@@ -175,7 +175,7 @@ fn create_over_old_metadata_leaves_it_or_says_so() {
 }
 
 #[test]
-fn create_on_a_blank_device_leaves_nothing_or_says_so() {
+fn interrupted_create_on_a_blank_device_can_be_completed() {
     let (image, whole) = (Image::new(MIB), Image::new(MIB));
     // Metadata at the end of the device, and at its start.
     let places: [fn(&Path) -> Target; 2] =
@@ -207,7 +207,7 @@ fn create_on_a_blank_device_leaves_nothing_or_says_so() {
 }
 
 #[test]
-fn restore_leaves_the_old_metadata_or_says_so() {
+fn interrupted_restore_leaves_old_new_or_unfinished_metadata() {
     let image = Image::new(MIB);
     let old = used(&image, &CreateOptions::v09(3), true);
     let other = Image::new(MIB);
@@ -256,7 +256,7 @@ fn a_slot_is_freed_only_after_its_bits_are_reset() {
 }
 
 #[test]
-fn wipe_leaves_all_or_nothing() {
+fn interrupted_wipe_leaves_the_old_metadata_or_none() {
     let image = Image::new(MIB);
     let old = used(&image, &CreateOptions::default(), true);
     at_every_write(&image, wipe, |left, about| match read(&left.target()) {
@@ -273,7 +273,7 @@ fn content(target: &Target) -> String {
 }
 
 #[test]
-fn a_move_is_completed_wherever_it_was_ended() {
+fn a_metadata_move_interrupted_at_any_write_is_completed_by_a_rerun() {
     // Grown by one block (old and new position overlap), by a few, across a step of the bitmap, and
     // so far that they do not overlap.
     for (peers, from, to) in [
@@ -340,7 +340,7 @@ fn a_move_is_completed_wherever_it_was_ended() {
 }
 
 #[test]
-fn an_applied_log_is_completed_wherever_it_was_ended() {
+fn applying_the_log_interrupted_at_any_write_is_completed_by_a_rerun() {
     let image = Image::new(12 * MIB);
     let mut sb = used(&image, &CreateOptions::v09(3), false);
     sb.flags |= Flags::PRIMARY_IND;

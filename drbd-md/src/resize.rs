@@ -244,7 +244,7 @@ mod tests {
 
     /// The same value as `create` returns.
     #[test]
-    fn usable_is_what_create_leaves() {
+    fn internal_usable_equals_the_data_size_that_create_leaves() {
         for (size, peers) in [
             (1 << 20, 1),
             (160 << 20, 1),
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_are_read_back() {
+    fn the_last_known_size_file_round_trips_and_malformed_text_is_refused() {
         let text = "67108864\t/dev/sdb1\nuuid:\t00C0FFEE00C0FFEE\n";
         let note = LastKnown::parse(text).unwrap();
         assert_eq!(note.size, 67_108_864);

@@ -132,7 +132,7 @@ fn a_dump_has_features_and_bookmark_where_drbdmeta_expects_them() {
 }
 
 #[test]
-fn a_forgotten_peers_slot_is_a_copy_of_a_free_one_or_all_set() {
+fn forget_peer_copies_a_free_bitmap_slot_or_sets_all_bits() {
     // Slot N is filled with the byte N + 1, and the forgotten peer has slot 1.
     for (other_peer, tracking, expected) in
         [(false, false, 1), (false, true, 3), (true, true, 0xff)]
@@ -161,7 +161,7 @@ fn a_forgotten_peers_slot_is_a_copy_of_a_free_one_or_all_set() {
 }
 
 #[test]
-fn a_crashed_primary_stays_one_in_v09() {
+fn conversion_to_v09_keeps_the_crashed_primary_flag() {
     for crashed in [false, true] {
         let disk = Disk::new(SIZE, &CreateOptions::default());
         let mut flags = Flags::CONSISTENT;
@@ -190,7 +190,7 @@ fn a_conversion_keeps_the_peers_state_whatever_its_node_id() {
 }
 
 #[test]
-fn one_outdated_peer_of_two_does_not_count_in_v08() {
+fn conversion_to_v08_does_not_mark_the_peer_outdated_if_only_one_of_two_is() {
     let disk = Disk::new(SIZE, &CreateOptions::v09(2));
     disk.add_peer(0, 0, PeerFlags::OUTDATED);
     disk.add_peer(1, 1, PeerFlags::FULL_SYNC);

@@ -43,7 +43,7 @@ fn put_tail(image: &Path, (from, bytes): &(usize, Vec<u8>)) {
 }
 
 #[test]
-fn created_metadata_is_drbdmetas() {
+fn created_v08_metadata_matches_drbdmeta_byte_for_byte() {
     let Some(drbdmeta) = drbdmeta() else { return };
     let dir = scratch();
     let (ours, theirs) = (dir.path().join("ours"), dir.path().join("theirs"));
@@ -245,7 +245,7 @@ fn killed_primary(image: &Path, seed: u64) -> (usize, Vec<u8>) {
 }
 
 #[test]
-fn applied_logs_are_drbdmetas() {
+fn applying_a_v08_activity_log_matches_drbdmeta() {
     let Some(drbdmeta) = drbdmeta() else { return };
     let dir = scratch();
     let (ours, theirs) = (dir.path().join("ours"), dir.path().join("theirs"));
@@ -339,7 +339,7 @@ fn applied_logs_are_drbdmetas() {
 }
 
 #[test]
-fn an_old_log_is_converted_as_drbdmeta_does() {
+fn an_old_format_activity_log_is_converted_as_by_drbdmeta() {
     let Some(drbdmeta) = drbdmeta() else { return };
     let dir = scratch();
     let (ours, theirs) = (dir.path().join("ours"), dir.path().join("theirs"));
@@ -399,7 +399,7 @@ fn an_old_log_is_converted_as_drbdmeta_does() {
 }
 
 #[test]
-fn metadata_of_both_formats_made_by_drbdmeta_is_read() {
+fn v09_metadata_from_drbdmeta_is_read_and_overwritten_only_if_named() {
     let Some(drbdmeta) = drbdmeta() else { return };
     let dir = scratch();
     let image = dir.path().join("image");
@@ -432,7 +432,7 @@ fn metadata_of_both_formats_made_by_drbdmeta_is_read() {
 }
 
 #[test]
-fn external_metadata_is_drbdmetas() {
+fn external_metadata_matches_drbdmeta_byte_for_byte() {
     let Some(drbdmeta) = drbdmeta() else { return };
     let dir = scratch();
     let (ours, theirs) = (dir.path().join("ours"), dir.path().join("theirs"));

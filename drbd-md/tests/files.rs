@@ -83,7 +83,7 @@ fn names(target: &Target) -> Vec<String> {
 }
 
 #[test]
-fn a_blank_file_gets_metadata() {
+fn a_blank_file_gets_clean_v08_metadata_from_create() {
     let image = Image::new(64 * MIB);
     let target = image.target();
     assert!(probe(&target).unwrap().is_empty());
@@ -138,7 +138,7 @@ fn metadata_is_found_after_a_device_was_grown() {
 }
 
 #[test]
-fn what_is_there_is_named_and_kept() {
+fn create_refuses_to_overwrite_a_signature_and_names_it() {
     type Make = fn(&Image) -> bool;
     let cases: &[(&str, Make)] = &[
         ("ext4", |i| {
@@ -240,7 +240,7 @@ fn what_is_there_is_named_and_kept() {
 }
 
 #[test]
-fn everything_has_to_be_named() {
+fn create_overwrites_several_signatures_when_all_are_named() {
     let image = Image::new(64 * MIB);
     create(&image.target(), &CreateOptions::default()).unwrap();
     image.put(0, b"LUKS\xba\xbe\0\x01");
@@ -249,7 +249,7 @@ fn everything_has_to_be_named() {
 }
 
 #[test]
-fn sizes_that_do_not_fit_are_refused() {
+fn create_refuses_a_device_too_small_or_an_invalid_activity_log_size() {
     for (size, kind) in [(0, ErrorKind::TooSmall), (65536, ErrorKind::TooSmall)] {
         let image = Image::new(size);
         let e = create(&image.target(), &CreateOptions::default()).unwrap_err();
@@ -269,7 +269,7 @@ fn sizes_that_do_not_fit_are_refused() {
 }
 
 #[test]
-fn what_is_no_device_is_said() {
+fn a_missing_path_or_non_device_is_refused_and_named_in_the_error() {
     let dir = tempfile::tempdir().unwrap();
     let kind = |path: &Path| {
         let target = Target::internal(path);
@@ -284,7 +284,7 @@ fn what_is_no_device_is_said() {
 }
 
 #[test]
-fn two_at_once_are_kept_apart() {
+fn create_on_a_locked_file_fails_with_in_use() {
     let image = Image::new(64 * MIB);
     let file = fs::File::open(&image.path).unwrap();
     // The lock that this library holds on a plain file while it changes it.
@@ -300,7 +300,7 @@ fn two_at_once_are_kept_apart() {
 }
 
 #[test]
-fn a_superblock_that_does_not_fit_is_corrupt() {
+fn a_superblock_with_impossible_sizes_or_offsets_is_reported_as_corrupt() {
     let image = Image::new(64 * MIB);
     let at = create(&image.target(), &CreateOptions::default())
         .unwrap()
@@ -349,7 +349,7 @@ fn external_metadata_fills_its_device() {
 }
 
 #[test]
-fn internal_metadata_of_07_elsewhere_is_seen() {
+fn internal_v07_metadata_is_detected_at_its_own_offset() {
     let image = Image::new(300 * MIB);
     let mut sb = [0; 64];
     sb[0x1c..0x20].copy_from_slice(&0x8374_026au32.to_be_bytes());
@@ -372,7 +372,7 @@ fn with_fields(fields: &[(u64, u32)]) -> (Image, Target) {
 }
 
 #[test]
-fn what_is_read_has_a_dump_that_is_read() {
+fn metadata_with_extreme_fields_gives_a_dump_that_parses() {
     let cases: [&[(u64, u32)]; 3] = [
         // The largest node id of drbdmeta.
         &[(0x5c, 33)],
@@ -392,7 +392,7 @@ fn what_is_read_has_a_dump_that_is_read() {
 }
 
 #[test]
-fn a_node_id_out_of_bounds_is_damage() {
+fn a_node_id_out_of_bounds_is_reported_as_corrupt() {
     for id in [34, 255, 256, u32::MAX - 1] {
         let (_image, target) = with_fields(&[(0x5c, id)]);
         assert_eq!(read(&target).unwrap_err().kind(), ErrorKind::Corrupt);

@@ -168,7 +168,7 @@ const CHANGES: &[Change] = &[
 
 #[test]
 #[ignore = "is killed"]
-fn inner_change() {
+fn inner_runs_one_metadata_change_for_the_parent_to_kill() {
     let name = std::env::var("CHANGE").unwrap();
     let path = PathBuf::from(std::env::var_os("IMAGE").unwrap());
     let change = CHANGES.iter().find(|c| c.name == name).unwrap();
@@ -186,7 +186,7 @@ fn in_a_process(change: &Change, path: &Path, delay: Option<Duration>) -> Option
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args([
             "--exact",
-            "inner_change",
+            "inner_runs_one_metadata_change_for_the_parent_to_kill",
             "--include-ignored",
             "--nocapture",
         ])
@@ -320,12 +320,12 @@ fn killed(rounds: u64) {
 }
 
 #[test]
-fn what_a_kill_leaves_is_old_or_new_or_says_so() {
+fn a_killed_change_leaves_old_new_or_detectably_unfinished_metadata() {
     killed(cases(3));
 }
 
 #[test]
 #[ignore = "deep: more of the same"]
-fn deep_what_a_kill_leaves_is_old_or_new_or_says_so() {
+fn deep_a_killed_change_leaves_old_new_or_detectably_unfinished_metadata() {
     killed(cases(60));
 }

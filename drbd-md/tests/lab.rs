@@ -154,7 +154,7 @@ fn attach() -> Output {
 /// `attach` and all steps before it, on either node.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_up() {
+fn inner_drbd_attaches_to_metadata_from_create() {
     let options = if is_9() {
         CreateOptions::v09(1)
     } else {
@@ -168,12 +168,12 @@ fn inner_up() {
         "{}",
         String::from_utf8_lossy(&out.stderr)
     );
-    inner_connect();
+    inner_connect_to_the_peer_succeeds();
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_connect() {
+fn inner_connect_to_the_peer_succeeds() {
     let [(_, address), (peer, theirs)] = ends();
     if is_9() {
         setup_ok(&["connect", "r0", peer]);
@@ -186,7 +186,7 @@ fn inner_connect() {
 /// zeros.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_skip_first_sync() {
+fn inner_clearing_the_bitmap_makes_both_disks_up_to_date() {
     wait("the connection", connected);
     setup_ok(&["new-current-uuid", "0", "--clear-bitmap"]);
     wait("both disks", both_up_to_date);
@@ -196,7 +196,7 @@ fn inner_skip_first_sync() {
 /// a while.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_write() {
+fn inner_writes_as_primary_until_the_node_is_killed() {
     setup_ok(&["primary", if is_9() { "r0" } else { "0" }]);
     let device = fs::OpenOptions::new()
         .read(true)
@@ -287,7 +287,7 @@ fn compare(image: &Path, round: u64) -> u64 {
 /// accepted after the log was applied.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_back() {
+fn inner_a_crashed_primary_attaches_only_after_the_log_is_applied() {
     configure();
     let refused = attach();
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
@@ -317,7 +317,7 @@ fn inner_back() {
     // DRBD 9 begins to use the log with the first write.
     assert!(state.attach_refused || is_9());
     assert!(probe(&target).unwrap().metadata.is_some());
-    inner_connect();
+    inner_connect_to_the_peer_succeeds();
     wait("the resync", both_up_to_date);
     assert_eq!(out_of_sync(), 0);
 }
@@ -340,15 +340,18 @@ fn a_killed_primary_attaches_after_its_log_was_applied() {
     };
     for name in ["node1", "node2"] {
         load_drbd(&lab.node(name));
-        lab.node(name).run_test("inner_up").unwrap();
+        lab.node(name)
+            .run_test("inner_drbd_attaches_to_metadata_from_create")
+            .unwrap();
     }
     let node = lab.node("node1");
-    node.run_test("inner_skip_first_sync").unwrap();
+    node.run_test("inner_clearing_the_bitmap_makes_both_disks_up_to_date")
+        .unwrap();
     let exe = std::env::current_exe().unwrap();
     for round in 1..=3u64 {
         let writer = uml_lab::Command::new(&exe)
             .arg("--exact")
-            .arg("inner_write")
+            .arg("inner_writes_as_primary_until_the_node_is_killed")
             .arg("--include-ignored")
             .arg("--nocapture")
             .env("SEED", round.to_string());
@@ -359,8 +362,11 @@ fn a_killed_primary_attaches_after_its_log_was_applied() {
         assert!(marked > 0);
         node.boot().unwrap();
         load_drbd(&node);
-        node.run_test_with("inner_back", |c| c.env("MARKED", marked.to_string()))
-            .unwrap();
+        node.run_test_with(
+            "inner_a_crashed_primary_attaches_only_after_the_log_is_applied",
+            |c| c.env("MARKED", marked.to_string()),
+        )
+        .unwrap();
     }
 }
 
@@ -376,7 +382,7 @@ fn wait_for(output: &mut impl std::io::Read, word: &str) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_unavailable() {
+fn inner_create_refuses_read_only_small_formatted_and_mounted_devices() {
     let target = Target::internal(DISK);
     // Read-only.
     ok("blockdev", &["--setro", DISK]);
@@ -419,7 +425,7 @@ fn inner_unavailable() {
 }
 
 #[test]
-fn devices_that_cannot_be_had() {
+fn create_refuses_unusable_block_devices_on_a_node() {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let lab = Lab::builder()
         .name("drbd-md-devices")
@@ -428,5 +434,7 @@ fn devices_that_cannot_be_had() {
     let Some(lab) = lab.start_for_test() else {
         return;
     };
-    lab.node("node1").run_test("inner_unavailable").unwrap();
+    lab.node("node1")
+        .run_test("inner_create_refuses_read_only_small_formatted_and_mounted_devices")
+        .unwrap();
 }

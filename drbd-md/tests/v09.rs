@@ -109,7 +109,7 @@ fn compare_created(
 }
 
 #[test]
-fn created_metadata_is_drbdmetas() {
+fn created_v09_metadata_matches_drbdmeta_byte_for_byte() {
     let Some(drbdmeta) = drbdmeta() else { return };
     let dir = scratch();
     let mut r = Random::new(9);
@@ -130,7 +130,7 @@ fn created_metadata_is_drbdmetas() {
 
 #[test]
 #[ignore = "deep: bitmaps of gigabytes"]
-fn deep_large_created_metadata_is_drbdmetas() {
+fn deep_metadata_created_on_large_devices_matches_drbdmeta() {
     let Some(drbdmeta) = drbdmeta() else { return };
     let dir = tempfile::tempdir().unwrap();
     for (size, peers) in [
@@ -269,7 +269,7 @@ fn some(r: &mut Random) -> (&'static str, u64, Option<u32>) {
 }
 
 #[test]
-fn applied_logs_are_drbdmetas() {
+fn applying_a_v09_activity_log_matches_drbdmeta() {
     let Some(drbdmeta) = drbdmeta() else { return };
     let dir = scratch();
     let (ours, theirs) = (dir.path().join("ours"), dir.path().join("theirs"));
@@ -352,7 +352,7 @@ fn lasting(text: &str) -> String {
 }
 
 #[test]
-fn dumps_are_drbdmetas_and_restore() {
+fn dumps_match_drbdmeta_and_each_tool_restores_the_others() {
     let Some(drbdmeta) = drbdmeta() else { return };
     let dir = scratch();
     let (ours, theirs) = (dir.path().join("ours"), dir.path().join("theirs"));
@@ -413,7 +413,7 @@ fn dumps_are_drbdmetas_and_restore() {
 }
 
 #[test]
-fn changes_are_drbdmetas() {
+fn outdate_invalidate_wipe_and_other_changes_match_drbdmeta() {
     let Some(drbdmeta) = drbdmeta() else { return };
     let dir = scratch();
     let (ours, theirs) = (dir.path().join("ours"), dir.path().join("theirs"));
@@ -512,7 +512,7 @@ fn changes_are_drbdmetas() {
 }
 
 #[test]
-fn conversions_are_drbdmetas() {
+fn conversion_between_v08_and_v09_matches_drbdmeta() {
     let Some(drbdmeta) = drbdmeta() else { return };
     let dir = scratch();
     let (ours, theirs) = (dir.path().join("ours"), dir.path().join("theirs"));
@@ -588,7 +588,7 @@ fn conversions_are_drbdmetas() {
 }
 
 #[test]
-fn a_log_that_was_not_applied_is_in_the_way() {
+fn an_unapplied_activity_log_makes_convert_and_dump_fail() {
     let dir = scratch();
     let image = dir.path().join("image");
     let sb = used(&image, "internal", 8 * MIB, Some(2), &mut Random::new(3));
@@ -632,7 +632,7 @@ fn a_log_that_was_not_applied_is_in_the_way() {
 
 /// Any bytes give an answer, and reading functions write nothing.
 #[test]
-fn mutated_metadata_is_answered() {
+fn mutated_metadata_does_not_panic_and_reading_writes_nothing() {
     let dir = scratch();
     let image = dir.path().join("image");
     let mut kinds = std::collections::HashMap::new();
@@ -686,7 +686,7 @@ fn mutated_metadata_is_answered() {
 }
 
 #[test]
-fn mutated_dumps_are_answered() {
+fn mutated_dumps_do_not_panic_and_truncated_ones_are_refused() {
     let dir = scratch();
     let image = dir.path().join("image");
     for seed in 1..=8 {
@@ -715,7 +715,7 @@ fn mutated_dumps_are_answered() {
 }
 
 #[test]
-fn all_is_out_of_sync_after_a_crash_without_a_log() {
+fn a_crash_with_the_activity_log_disabled_marks_everything_out_of_sync() {
     let dir = scratch();
     let image = dir.path().join("image");
     for (peers, effective_less) in [
@@ -781,7 +781,7 @@ fn all_is_out_of_sync_after_a_crash_without_a_log() {
 }
 
 #[test]
-fn places_that_no_peer_ever_had_are_repaired() {
+fn repair_restores_the_bitmap_uuid_of_never_used_peer_slots() {
     let dir = scratch();
     let image = dir.path().join("image");
     let at = target(&image, "internal");
@@ -829,7 +829,7 @@ fn places_that_no_peer_ever_had_are_repaired() {
 }
 
 #[test]
-fn members_are_dumped_and_restored() {
+fn the_members_field_survives_dump_and_restore() {
     let dir = scratch();
     let image = dir.path().join("image");
     let at = target(&image, "internal");
@@ -861,7 +861,7 @@ fn members_are_dumped_and_restored() {
 }
 
 #[test]
-fn a_new_bitmap_can_say_that_everything_differs() {
+fn create_with_set_all_sets_every_bitmap_bit_and_changes_nothing_else() {
     let dir = scratch();
     let image = dir.path().join("image");
     for (peers, place) in [

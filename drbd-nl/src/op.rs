@@ -751,7 +751,7 @@ mod tests {
     use crate::model::Secret;
 
     #[test]
-    fn operations_print_themselves() {
+    fn an_operation_displays_as_a_command_line_without_secrets() {
         let r0 = ResourceName::new("r0").unwrap();
         let minor = Operation::NewMinor {
             resource: r0.clone(),

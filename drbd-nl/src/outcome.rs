@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_never_names_only_another_change() {
+    fn the_error_of_an_unknown_outcome_names_all_candidate_changes_or_none() {
         for target in ["r0", "r1"] {
             remember(Some(Outcome::Unknown), || ("down".into(), target.into()));
         }

@@ -547,7 +547,7 @@ mod tests {
     use super::before;
 
     #[test]
-    fn counters_wrap() {
+    fn sequence_numbers_compare_correctly_across_wraparound() {
         assert!(before(1, 2) && !before(2, 1) && !before(2, 2));
         assert!(before(u32::MAX, 0) && !before(0, u32::MAX));
         assert!(before(0, (1 << 31) - 1) && !before(0, 1 << 31));

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_is_done_is_used_again_and_one_that_hangs_is_not() {
+    fn an_idle_worker_thread_is_reused_and_a_blocked_one_is_not() {
         let workers = Workers::default();
         let first = workers.start(me).unwrap().recv().unwrap();
         assert_eq!(workers.start(me).unwrap().recv().unwrap(), first);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_end() {
+    fn worker_threads_exit_after_the_pool_is_dropped() {
         let workers = Workers::default();
         let shared = Arc::downgrade(&workers.0);
         let (go, wait) = channel::<()>();

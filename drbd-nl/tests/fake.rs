@@ -128,7 +128,7 @@ impl Pair {
 }
 
 #[test]
-fn from_blank_disks_to_a_handover() {
+fn a_synced_pair_hands_over_the_primary_role_once_the_device_is_closed() {
     for dialect in BOTH {
         let pair = Pair::in_sync(dialect);
         let [one, two] = &pair.nodes;
@@ -165,7 +165,7 @@ fn from_blank_disks_to_a_handover() {
 /// The watcher's model always equals a fresh dump, whatever is lost, late or
 /// unknown on the way.
 #[test]
-fn a_watcher_is_right_in_the_end() {
+fn a_watcher_converges_despite_lost_reordered_and_unknown_events() {
     for dialect in BOTH {
         let pair = Pair::in_sync(dialect);
         let mut watcher = pair.nodes[0].watch().unwrap();
@@ -202,7 +202,7 @@ fn a_watcher_is_right_in_the_end() {
 }
 
 #[test]
-fn a_split_brain_is_found_and_solved() {
+fn a_split_brain_is_signalled_and_resolved_by_discarding_one_side() {
     for dialect in BOTH {
         let pair = Pair::in_sync(dialect);
         let [_, two] = &pair.nodes;
@@ -269,7 +269,7 @@ fn a_split_brain_is_found_and_solved() {
 }
 
 #[test]
-fn every_other_command() {
+fn resync_verify_resize_suspend_and_rename_commands_work_on_the_fake() {
     for dialect in BOTH {
         let pair = Pair::in_sync(dialect);
         let [one, _] = &pair.nodes;
@@ -389,7 +389,7 @@ fn every_other_command() {
 }
 
 #[test]
-fn scripted_faults() {
+fn injected_faults_give_a_retry_an_error_or_an_unknown_outcome() {
     let pair = Pair::in_sync(Dialect::V84);
     let [one, _] = &pair.nodes;
     let change = || Operation::ResumeIo { minor: Minor(0) };
@@ -546,7 +546,7 @@ impl Trio {
 }
 
 #[test]
-fn three_copies_from_blank_disks_and_a_role_that_goes_around() {
+fn three_blank_nodes_sync_and_each_becomes_primary_in_turn() {
     let trio = Trio::new(false);
     trio.cluster.hold_resync();
     for node in 0..3 {
@@ -587,7 +587,7 @@ fn three_copies_from_blank_disks_and_a_role_that_goes_around() {
 /// The node learns of the Primary from the third node, and that its own data is
 /// outdated.
 #[test]
-fn one_link_is_cut_alone() {
+fn a_node_cut_off_from_only_the_primary_becomes_outdated() {
     let trio = Trio::in_sync();
     trio.cut(0, 1);
     assert_eq!(trio.disk(1), DiskState::Outdated);
@@ -625,7 +625,7 @@ fn one_link_is_cut_alone() {
 }
 
 #[test]
-fn a_node_is_gone_and_gets_what_it_missed() {
+fn a_reconnected_node_resyncs_the_writes_it_missed() {
     let trio = Trio::in_sync();
     trio.cluster.hold_resync();
     trio.cut(0, 2);
@@ -665,7 +665,7 @@ fn a_node_is_gone_and_gets_what_it_missed() {
 }
 
 #[test]
-fn data_comes_over_another_node() {
+fn a_resync_reaches_a_node_through_an_intermediate_node() {
     let trio = Trio::in_sync();
     for (one, other) in [(0, 1), (0, 2), (1, 2)] {
         trio.cut(one, other);
@@ -685,7 +685,7 @@ fn data_comes_over_another_node() {
 /// become Primary, so there is no split brain, and in the end all have the same
 /// data.
 #[test]
-fn any_history_ends_in_sync() {
+fn random_link_cuts_and_role_changes_end_with_all_nodes_in_sync() {
     let links = [(0, 1), (0, 2), (1, 2)];
     for seed in 0..15u64 {
         let trio = Trio::in_sync();
@@ -727,7 +727,7 @@ fn any_history_ends_in_sync() {
 
 /// Both sides of a partition wrote; the side of two nodes stays together.
 #[test]
-fn a_split_brain_beside_a_third_node() {
+fn a_split_brain_of_one_node_against_two_is_resolved_by_a_discard() {
     let trio = Trio::in_sync();
     trio.cut(0, 2);
     trio.cut(1, 2);
@@ -758,7 +758,7 @@ fn a_split_brain_beside_a_third_node() {
 }
 
 #[test]
-fn a_third_node_without_a_disk() {
+fn a_diskless_node_counts_as_no_copy_and_serves_from_its_peers() {
     let trio = Trio::new(true);
     assert_eq!(trio.resource(0).day_zero(), Ok(()));
     assert!(trio.resource(2).day_zero().is_err());
@@ -833,7 +833,7 @@ impl Connector for Opened {
 }
 
 #[test]
-fn snapshots_keep_their_socket_and_take_a_thread_for_a_limit_alone() {
+fn snapshots_reuse_one_socket_and_use_a_thread_only_with_a_timeout() {
     let me = std::thread::current().id();
     for (limit, here) in [(TIMEOUT, false), (Duration::MAX, true)] {
         let pair = Pair::in_sync(Dialect::V84);
@@ -864,7 +864,7 @@ fn snapshots_keep_their_socket_and_take_a_thread_for_a_limit_alone() {
 }
 
 #[test]
-fn the_module_goes_and_comes() {
+fn calls_fail_while_the_module_is_unloaded_and_work_after_a_reload() {
     let pair = Pair::in_sync(Dialect::V9);
     let mut drbd = Drbd::with_connector(pair.cluster.node("node1")).unwrap();
     let mut watcher = drbd.watch().unwrap();
@@ -899,7 +899,7 @@ fn the_module_goes_and_comes() {
 
 /// A poll loop as programs without tokio write it.
 #[test]
-fn a_poll_loop() {
+fn polling_the_watchers_descriptor_delivers_state_changes() {
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
     let pair = Pair::in_sync(Dialect::V84);
     let mut watcher = pair.nodes[1].watch().unwrap();
@@ -917,7 +917,7 @@ fn a_poll_loop() {
 }
 
 #[test]
-fn bad_input_is_refused() {
+fn invalid_names_numbers_and_addresses_are_refused() {
     for name in [
         "",
         "all",

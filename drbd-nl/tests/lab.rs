@@ -63,16 +63,18 @@ fn lab(name: &str) -> Option<Lab> {
 /// Two nodes from blank disks to a replicated device and back, with our calls only; after every
 /// step our state equals drbdsetup's.
 #[test]
-fn life_cycle() {
+fn two_nodes_set_up_and_torn_down_match_drbdsetup_after_every_step() {
     let Some(lab) = lab("drbd-nl-life-cycle") else {
         return;
     };
     let (one, two) = (lab.node("node1"), lab.node("node2"));
     for node in [&one, &two] {
-        node.run_test("inner_module_missing").unwrap();
+        node.run_test("inner_open_without_the_module_fails_and_suggests_modprobe")
+            .unwrap();
         node.load_module("drbd", ["usermode_helper=/bin/true"])
             .unwrap();
-        node.run_test("inner_empty").unwrap();
+        node.run_test("inner_a_freshly_loaded_module_reports_its_version_and_no_resources")
+            .unwrap();
     }
     let oracle = one
         .spawn(uml_lab::Command::new("drbdsetup").args([
@@ -96,7 +98,12 @@ fn life_cycle() {
         }
     });
     std::thread::scope(|scope| {
-        let watching = scope.spawn(|| one.run_test_with("inner_watch", |c| c.deadline(LONG * 3)));
+        let watching = scope.spawn(|| {
+            one.run_test_with(
+                "inner_records_events_without_sequence_gaps_until_told_to_stop",
+                |c| c.deadline(LONG * 3),
+            )
+        });
         // Whatever happens, the watching process is ended.
         let story = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| story(&one, &two)));
         one.write_file(STOP, b"", 0o644).unwrap();
@@ -126,34 +133,68 @@ fn life_cycle() {
 fn story(one: &uml_lab::Node, two: &uml_lab::Node) {
     wait_for_file(one, OUR_EVENTS);
     for (node, name) in [
-        (one, "inner_configure"),
-        (two, "inner_configure"),
-        (one, "inner_first_sync"),
-        (two, "inner_refusals_of_a_secondary"),
-        (one, "inner_write_and_demote"),
-        (two, "inner_promote_and_demote"),
-        (one, "inner_disconnect_and_connect"),
-        (two, "inner_change_settings"),
-        (one, "inner_our_call_and_drbdsetups"),
-        (one, "inner_part"),
-        (two, "inner_part"),
-        (one, "inner_survive"),
-        (two, "inner_split_brain"),
-        (one, "inner_survive"),
-        (two, "inner_discard"),
-        (one, "inner_sync_again"),
-        (two, "inner_tear_down"),
-        (one, "inner_tear_down"),
+        (
+            one,
+            "inner_configuring_a_resource_is_idempotent_and_matches_drbdsetup",
+        ),
+        (
+            two,
+            "inner_configuring_a_resource_is_idempotent_and_matches_drbdsetup",
+        ),
+        (
+            one,
+            "inner_initialize_promotes_and_makes_both_disks_up_to_date",
+        ),
+        (two, "inner_promotion_is_refused_while_the_peer_is_primary"),
+        (one, "inner_demotion_is_refused_until_the_device_is_closed"),
+        (two, "inner_the_promoted_peer_reads_the_replicated_data"),
+        (
+            one,
+            "inner_disconnect_and_reconnect_are_tracked_by_the_watcher",
+        ),
+        (
+            two,
+            "inner_changed_options_are_reported_and_unsupported_ones_refused",
+        ),
+        (one, "inner_each_command_leaves_the_same_state_as_drbdsetup"),
+        (
+            one,
+            "inner_disconnects_and_writes_alone_to_cause_a_split_brain",
+        ),
+        (
+            two,
+            "inner_disconnects_and_writes_alone_to_cause_a_split_brain",
+        ),
+        (
+            one,
+            "inner_the_split_brain_survivor_reconnects_from_standalone",
+        ),
+        (
+            two,
+            "inner_connecting_after_divergence_signals_a_split_brain",
+        ),
+        (
+            one,
+            "inner_the_split_brain_survivor_reconnects_from_standalone",
+        ),
+        (two, "inner_discarding_local_data_resolves_the_split_brain"),
+        (one, "inner_the_resync_after_the_split_brain_completes"),
+        (two, "inner_tear_down_leaves_no_resource"),
+        (one, "inner_tear_down_leaves_no_resource"),
     ] {
         node.run_test_with(name, |c| c.deadline(LONG * 3))
             .unwrap_or_else(|e| panic!("{name}: {e}"));
-        if name == "inner_sync_again" {
+        if name == "inner_the_resync_after_the_split_brain_completes" {
             // The disk of volume 1 fails under a Primary.
             one.disk(1).inject(uml_lab::DiskFault::Fail).unwrap();
-            one.run_test_with("inner_io_error", |c| c.deadline(LONG))
-                .unwrap();
+            one.run_test_with(
+                "inner_a_disk_error_detaches_the_volume_and_the_node_stays_primary",
+                |c| c.deadline(LONG),
+            )
+            .unwrap();
             one.disk(1).heal().unwrap();
-            one.run_test("inner_examples").unwrap();
+            one.run_test("inner_status_promote_and_watch_examples_run_on_a_real_kernel")
+                .unwrap();
         }
     }
 }
@@ -170,7 +211,7 @@ fn wait_for_file(node: &uml_lab::Node, path: &str) {
 
 /// Refusals, each with its kind and the object's name.
 #[test]
-fn refusals() {
+fn refusals_settings_and_module_reload_work_on_a_real_kernel() {
     let Some(lab) = Lab::builder()
         .name("drbd-nl-refusals")
         .packages(["drbd-utils"])
@@ -182,30 +223,51 @@ fn refusals() {
     let node = lab.node("node1");
     node.load_module("drbd", ["usermode_helper=/bin/true"])
         .unwrap();
-    node.run_test_with("inner_refusals", |c| c.deadline(LONG))
-        .unwrap();
-    node.run_test_with("inner_fake_is_like_the_kernel", |c| c.deadline(LONG))
-        .unwrap();
-    node.run_test_with("inner_module_goes_and_comes", |c| c.deadline(LONG))
-        .unwrap();
+    node.run_test_with(
+        "inner_invalid_requests_are_refused_with_their_error_kind",
+        |c| c.deadline(LONG),
+    )
+    .unwrap();
+    node.run_test_with(
+        "inner_the_fake_announces_the_same_events_as_the_kernel",
+        |c| c.deadline(LONG),
+    )
+    .unwrap();
+    node.run_test_with(
+        "inner_a_watcher_reports_module_unload_and_reload_and_keeps_working",
+        |c| c.deadline(LONG),
+    )
+    .unwrap();
     // A connection loads its transport, which keeps the module.
-    node.run_test_with("inner_every_setting", |c| c.deadline(LONG))
-        .unwrap();
-    node.run_test_with("inner_several_peers", |c| c.deadline(LONG))
-        .unwrap();
-    node.run_test_with("inner_no_permission", |c| c.deadline(LONG))
-        .unwrap();
+    node.run_test_with(
+        "inner_every_supported_option_is_accepted_and_reported_back",
+        |c| c.deadline(LONG),
+    )
+    .unwrap();
+    node.run_test_with(
+        "inner_a_peer_beyond_the_metadata_slots_needs_another_peer_forgotten",
+        |c| c.deadline(LONG),
+    )
+    .unwrap();
+    node.run_test_with(
+        "inner_an_unprivileged_user_can_read_the_state_but_not_change_it",
+        |c| c.deadline(LONG),
+    )
+    .unwrap();
 }
 
 /// Many changes behind a watcher that does not read: it reports the loss and has the right state in
 /// the end.
 #[test]
-fn overrun() {
+fn a_slow_watcher_reports_the_overrun_and_recovers_the_state() {
     let Some((_lab, node)) = one_node("drbd-nl-overrun") else {
         return;
     };
-    node.run_test_with("inner_overrun", |c| c.deadline(LONG * 3))
-        .unwrap();
+    node.run_test_with(
+        "inner_a_watcher_recovers_the_state_after_its_buffer_overflows",
+        |c| c.deadline(LONG * 3),
+    )
+    .unwrap();
 }
 
 /// A node with the module, and a small disk.
@@ -224,26 +286,29 @@ fn one_node(name: &str) -> Option<(Lab, uml_lab::Node)> {
 /// The same with many more changes.
 #[test]
 #[ignore = "deep: 10000 changes"]
-fn deep_overrun() {
+fn deep_a_slow_watcher_recovers_the_state_after_10000_changes() {
     let Some((_lab, node)) = one_node("drbd-nl-deep-overrun") else {
         return;
     };
     let changes = std::env::var("DRBD_NL_CHANGES").unwrap_or_else(|_| "10000".into());
-    node.run_test_with("inner_overrun", |c| {
-        c.env("DRBD_NL_CHANGES", changes)
-            .deadline(Duration::from_secs(3600))
-    })
+    node.run_test_with(
+        "inner_a_watcher_recovers_the_state_after_its_buffer_overflows",
+        |c| {
+            c.env("DRBD_NL_CHANGES", changes)
+                .deadline(Duration::from_secs(3600))
+        },
+    )
     .unwrap();
 }
 
 /// Two hundred resources: our state is drbdsetup's.
 #[test]
 #[ignore = "deep: 200 resources"]
-fn deep_many_resources() {
+fn deep_the_state_of_200_resources_matches_drbdsetup() {
     let Some((_lab, node)) = one_node("drbd-nl-deep-many") else {
         return;
     };
-    node.run_test_with("inner_many_resources", |c| {
+    node.run_test_with("inner_snapshot_and_watcher_see_all_200_resources", |c| {
         c.deadline(Duration::from_secs(3600))
     })
     .unwrap();
@@ -381,7 +446,7 @@ fn same_as_drbdsetup(drbd: &Drbd) -> State {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_module_missing() {
+fn inner_open_without_the_module_fails_and_suggests_modprobe() {
     let error = Drbd::open().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ModuleNotLoaded, "{error}");
     assert!(error.to_string().contains("modprobe drbd"), "{error}");
@@ -389,7 +454,7 @@ fn inner_module_missing() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_empty() {
+fn inner_a_freshly_loaded_module_reports_its_version_and_no_resources() {
     let drbd = drbd();
     let core = drbd_nl::Connector::open(&drbd_nl::Kernel).unwrap();
     let core = drbd_nl::Transport::core_release(&core).unwrap();
@@ -406,7 +471,7 @@ fn inner_empty() {
 /// Writes the events as lines and a watcher's updates as JSON, until told to stop.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_watch() {
+fn inner_records_events_without_sequence_gaps_until_told_to_stop() {
     let drbd = drbd();
     let mut events = drbd.events().unwrap();
     let mut names = lines::Names::new();
@@ -508,7 +573,7 @@ fn compare_events(theirs: &str, ours: &str) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_configure() {
+fn inner_configuring_a_resource_is_idempotent_and_matches_drbdsetup() {
     let drbd = drbd();
     let dialect = drbd.family().dialect;
     let new_resource = Operation::NewResource {
@@ -620,7 +685,7 @@ fn connected(state: &State) -> bool {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_first_sync() {
+fn inner_initialize_promotes_and_makes_both_disks_up_to_date() {
     let drbd = drbd();
     let mut watcher = drbd.watch().unwrap();
     watcher
@@ -649,7 +714,7 @@ fn inner_first_sync() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_refusals_of_a_secondary() {
+fn inner_promotion_is_refused_while_the_peer_is_primary() {
     let drbd = drbd();
     let error = refused(&drbd, Operation::Primary { resource: r0() });
     assert_eq!(
@@ -668,7 +733,7 @@ fn inner_refusals_of_a_secondary() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_write_and_demote() {
+fn inner_demotion_is_refused_until_the_device_is_closed() {
     use std::io::Write;
     let drbd = drbd();
     let mut device = fs::OpenOptions::new()
@@ -689,7 +754,7 @@ fn inner_write_and_demote() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_promote_and_demote() {
+fn inner_the_promoted_peer_reads_the_replicated_data() {
     let drbd = drbd();
     assert_eq!(drbd.primary(&r0(), TIMEOUT).unwrap(), Outcome::Done);
     let state = same_as_drbdsetup(&drbd);
@@ -701,7 +766,7 @@ fn inner_promote_and_demote() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_disconnect_and_connect() {
+fn inner_disconnect_and_reconnect_are_tracked_by_the_watcher() {
     let drbd = drbd();
     let mut watcher = drbd.watch().unwrap();
     watcher.wait_for(TIMEOUT, connected).unwrap();
@@ -743,7 +808,7 @@ fn inner_disconnect_and_connect() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_change_settings() {
+fn inner_changed_options_are_reported_and_unsupported_ones_refused() {
     let drbd = drbd();
     done(
         &drbd,
@@ -832,7 +897,7 @@ fn alike(drbd: &Drbd, what: &str) -> State {
 /// Each command: our call on one volume and drbdsetup's on the other leave the same state.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_our_call_and_drbdsetups() {
+fn inner_each_command_leaves_the_same_state_as_drbdsetup() {
     let drbd = drbd();
     compare_disk_options(&drbd);
     compare_resync_commands(&drbd);
@@ -1105,7 +1170,7 @@ fn compare_detach_and_attach(drbd: &Drbd) {
 /// Disconnects, and writes alone.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_part() {
+fn inner_disconnects_and_writes_alone_to_cause_a_split_brain() {
     use std::io::Write;
     let drbd = drbd();
     let disconnect = Operation::Disconnect {
@@ -1140,7 +1205,7 @@ fn secondary(drbd: &Drbd) {
 /// Both sides connect; DRBD reports a split brain.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_split_brain() {
+fn inner_connecting_after_divergence_signals_a_split_brain() {
     let drbd = drbd();
     let mut watcher = drbd.watch_only([r0()]).unwrap();
     // node1 is waiting for this side.
@@ -1163,7 +1228,7 @@ fn inner_split_brain() {
 /// This side keeps its data, and waits for the other.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_survive() {
+fn inner_the_split_brain_survivor_reconnects_from_standalone() {
     let drbd = drbd();
     // The other side may know of the split brain before this one has given up.
     let mut watcher = drbd.watch_only([r0()]).unwrap();
@@ -1179,7 +1244,7 @@ fn inner_survive() {
 /// This side discards its data, after a plan that named it.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_discard() {
+fn inner_discarding_local_data_resolves_the_split_brain() {
     let drbd = drbd();
     let state = drbd.snapshot(TIMEOUT).unwrap();
     let plan = state
@@ -1204,7 +1269,7 @@ fn inner_discard() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_sync_again() {
+fn inner_the_resync_after_the_split_brain_completes() {
     let drbd = drbd();
     drbd.watch().unwrap().wait_sync(&r0(), LONG).unwrap();
     same_as_drbdsetup(&drbd);
@@ -1213,7 +1278,7 @@ fn inner_sync_again() {
 /// The disk of volume 1 fails and is detached; the data is still available from the peer.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_io_error() {
+fn inner_a_disk_error_detaches_the_volume_and_the_node_stays_primary() {
     use std::io::Write;
     let drbd = drbd();
     let mut watcher = drbd.watch().unwrap();
@@ -1240,7 +1305,7 @@ fn inner_io_error() {
 /// The examples work on a real kernel as described.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_examples() {
+fn inner_status_promote_and_watch_examples_run_on_a_real_kernel() {
     let drbd = drbd();
     status_example::main().unwrap();
     // Volume 1 has its data at the peer.
@@ -1258,7 +1323,7 @@ fn inner_examples() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_tear_down() {
+fn inner_tear_down_leaves_no_resource() {
     let drbd = drbd();
     let state = drbd.snapshot(TIMEOUT).unwrap();
     let there = state
@@ -1311,7 +1376,7 @@ fn inner_tear_down() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_refusals() {
+fn inner_invalid_requests_are_refused_with_their_error_kind() {
     let drbd = drbd();
     let nosuch = || ResourceName::new("nosuch").unwrap();
     for operation in [
@@ -1377,7 +1442,7 @@ fn inner_refusals() {
 /// Another uid can read, but not change anything.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_no_permission() {
+fn inner_an_unprivileged_user_can_read_the_state_but_not_change_it() {
     let drbd = drbd();
     done(
         &drbd,
@@ -1409,7 +1474,7 @@ fn inner_no_permission() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_overrun() {
+fn inner_a_watcher_recovers_the_state_after_its_buffer_overflows() {
     let drbd = drbd();
     let mut watcher = drbd.watch().unwrap();
     let name = |number: usize| ResourceName::new(&format!("many{number}")).unwrap();
@@ -1475,7 +1540,7 @@ fn inner_overrun() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_many_resources() {
+fn inner_snapshot_and_watcher_see_all_200_resources() {
     let drbd = drbd();
     for number in 0..200u32 {
         let name = ResourceName::new(&format!("many{number:03}")).unwrap();
@@ -1505,7 +1570,7 @@ fn inner_many_resources() {
 /// The simulated kernel announces the same as the real one, call by call.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_fake_is_like_the_kernel() {
+fn inner_the_fake_announces_the_same_events_as_the_kernel() {
     let drbd = drbd();
     let dialect = drbd.family().dialect;
     create_metadata(dialect, 0);
@@ -1646,7 +1711,7 @@ fn another_value(info: &OptionInfo) -> Option<String> {
 /// it was given.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_every_setting() {
+fn inner_every_supported_option_is_accepted_and_reported_back() {
     let drbd = drbd();
     let (dialect, release) = (drbd.family().dialect, drbd.family().release);
     let volume = VolumeNumber(0);
@@ -1765,7 +1830,7 @@ fn inner_every_setting() {
 /// peer.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_several_peers() {
+fn inner_a_peer_beyond_the_metadata_slots_needs_another_peer_forgotten() {
     let drbd = drbd();
     let (dialect, release) = (drbd.family().dialect, drbd.family().release.unwrap());
     create_metadata(dialect, 0);
@@ -1857,7 +1922,7 @@ fn inner_several_peers() {
 /// The module is unloaded and loaded again while a watcher is open.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_module_goes_and_comes() {
+fn inner_a_watcher_reports_module_unload_and_reload_and_keeps_working() {
     let mut drbd = drbd();
     let mut watcher = drbd.watch().unwrap();
     let modprobe = |args: &[&str]| {

@@ -377,7 +377,7 @@ fn del() -> Operation {
 // ---- requests --------------------------------------------------------------
 
 #[test]
-fn a_refusal_carries_every_text() {
+fn a_refusal_carries_its_code_and_every_info_text_of_the_kernel() {
     let (drbd, _) = script(|_, _| {
         vec![Step::Reply(answer(
             cmd::DEL_RESOURCE,
@@ -401,7 +401,7 @@ fn a_refusal_carries_every_text() {
 }
 
 #[test]
-fn a_success_carries_its_texts() {
+fn a_success_carries_the_info_texts_of_the_kernel() {
     let (drbd, _) = script(|_, _| vec![Step::Reply(answer(cmd::DEL_RESOURCE, 101, &["slow"]))]);
     let report = drbd.run_reported(&del(), TIMEOUT).unwrap();
     assert_eq!(
@@ -411,7 +411,7 @@ fn a_success_carries_its_texts() {
 }
 
 #[test]
-fn a_netlink_error_is_an_errno() {
+fn a_netlink_errno_maps_to_its_error_kind() {
     let (drbd, _) = script(|_, _| vec![Step::Reply(netlink_error(1))]);
     let error = drbd.run(&del(), TIMEOUT).unwrap_err();
     assert_eq!(
@@ -430,7 +430,7 @@ fn a_netlink_error_is_an_errno() {
 }
 
 #[test]
-fn silence_after_sending_is_unknown() {
+fn no_reply_after_sending_gives_an_unknown_outcome() {
     let (drbd, _) = script(|_, _| vec![]);
     let start = Instant::now();
     assert_eq!(
@@ -442,7 +442,7 @@ fn silence_after_sending_is_unknown() {
 
 /// The kernel does the work inside the send; the caller must not hang with it.
 #[test]
-fn a_send_that_hangs_is_unknown() {
+fn a_hanging_send_gives_an_unknown_outcome_at_the_deadline() {
     #[derive(Debug)]
     struct Hangs(Socket);
     #[derive(Debug)]
@@ -478,13 +478,13 @@ fn a_send_that_hangs_is_unknown() {
 }
 
 #[test]
-fn a_lost_answer_is_unknown() {
+fn a_reply_lost_in_an_overrun_gives_an_unknown_outcome() {
     let (drbd, _) = script(|_, _| vec![Step::Overrun]);
     assert_eq!(drbd.run(&del(), TIMEOUT).unwrap(), Outcome::Unknown);
 }
 
 #[test]
-fn transient_states_are_tried_again() {
+fn a_transient_refusal_is_retried_until_it_succeeds() {
     let (drbd, script) = script(|_, asked| {
         let code = [-18, 129, -18, 101][asked];
         vec![Step::Reply(answer(cmd::DEL_RESOURCE, code, &[]))]
@@ -494,14 +494,14 @@ fn transient_states_are_tried_again() {
 }
 
 #[test]
-fn a_transient_state_that_stays_is_an_error() {
+fn a_transient_refusal_that_lasts_to_the_deadline_is_an_error() {
     let (drbd, _) = script(|_, _| vec![Step::Reply(answer(cmd::DEL_RESOURCE, -18, &[]))]);
     let error = drbd.run(&del(), Duration::from_millis(300)).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Transient, "{error}");
 }
 
 #[test]
-fn the_code_below_minus_20_means_two_things() {
+fn return_code_minus_21_is_final_on_drbd_84_and_retried_on_drbd_9() {
     let (drbd, script) = script(|_, _| vec![Step::Reply(answer(cmd::DEL_RESOURCE, -21, &[]))]);
     let error = drbd.run(&del(), TIMEOUT).unwrap_err();
     assert_eq!(error.ret_code_name(), Some("SS_OUTDATE_WO_CONN"));
@@ -515,7 +515,7 @@ fn the_code_below_minus_20_means_two_things() {
 }
 
 #[test]
-fn what_another_process_sends_is_ignored() {
+fn messages_from_another_process_are_ignored() {
     let (drbd, _) = script(|_, _| {
         vec![
             Step::Raw(answer(cmd::DEL_RESOURCE, 101, &[]), 1234),
@@ -557,7 +557,7 @@ fn answers_that_break_the_protocol_are_errors() {
 }
 
 #[test]
-fn nothing_sent_is_a_timeout() {
+fn a_deadline_before_the_change_is_sent_is_a_timeout_without_effect() {
     let (drbd, script) = script(|_, _| vec![]);
     // The role of 8.4 needs the minors, and they are not reported.
     let soon = Duration::from_millis(100);
@@ -599,7 +599,7 @@ fn a_promotion_that_fails_half_way_is_undone() {
 }
 
 #[test]
-fn a_change_of_roles_has_an_effect_unless_it_is_undone() {
+fn a_failed_role_change_may_have_taken_effect_unless_it_was_undone() {
     let primary = || Operation::Primary { resource: r0() };
     // The second volume is refused.
     for (operation, undo, effect) in [
@@ -641,7 +641,7 @@ fn a_second_attach_is_not_sent_to_drbd_9() {
 }
 
 #[test]
-fn what_a_kernel_lacks_is_not_sent() {
+fn an_operation_or_option_that_the_kernel_lacks_is_refused_unsent() {
     let (drbd, script) = script(|_, _| vec![]);
     let new_path = Operation::NewPath {
         resource: r0(),
@@ -680,7 +680,7 @@ fn what_a_kernel_lacks_is_not_sent() {
 }
 
 #[test]
-fn values_that_do_not_fit_are_refused() {
+fn a_string_with_a_nul_or_too_long_is_refused_unsent() {
     let (drbd, script) = script(|_, _| vec![]);
     for mask in ["a\0b".to_owned(), "f".repeat(70_000)] {
         let new = Operation::NewResource {
@@ -710,7 +710,7 @@ fn family_script(steps: Vec<Step>) -> Script {
 }
 
 #[test]
-fn the_family_may_be_missing_or_strange() {
+fn a_missing_unsupported_or_malformed_netlink_family_fails_the_open() {
     let error = Drbd::with_connector(family_script(vec![Step::Reply(netlink_error(2))]));
     assert_eq!(error.unwrap_err().kind(), ErrorKind::ModuleNotLoaded);
     let error = Drbd::with_connector(family_script(vec![Step::Reply(family(3))])).unwrap_err();
@@ -730,7 +730,7 @@ fn the_family_may_be_missing_or_strange() {
 // ---- dumps -----------------------------------------------------------------
 
 #[test]
-fn a_snapshot_joins_the_dumps() {
+fn a_snapshot_combines_resource_and_device_dumps_into_one_state() {
     let (drbd, _) = script(|request, _| dumps(request, 8));
     let state = drbd.snapshot(TIMEOUT).unwrap();
     assert!(state.consistent);
@@ -747,7 +747,7 @@ fn a_snapshot_joins_the_dumps() {
 
 /// The kernel repeats the refusal of a dump without end.
 #[test]
-fn an_endless_refusal_ends() {
+fn an_endlessly_repeated_dump_reply_ends_in_an_error() {
     let (drbd, _) = script(|request, _| {
         vec![Step::Endless(answer(
             request[16],
@@ -781,7 +781,7 @@ fn an_interrupted_dump_is_taken_again() {
 }
 
 #[test]
-fn a_state_that_moves_is_read_again() {
+fn a_snapshot_is_retaken_if_an_event_arrives_during_the_dump() {
     let (drbd, _) = script(|_, _| panic!("replaced"));
     drop(drbd);
     // An event arrives during the first attempt only.
@@ -802,7 +802,7 @@ fn a_state_that_moves_is_read_again() {
 /// The position of an event matters: before the first answer, all dumps include
 /// it; after it, the dumps are read again. Calls of the helper change nothing.
 #[test]
-fn events_come_between_the_answers() {
+fn only_a_state_event_or_loss_after_the_first_reply_repeats_the_dumps() {
     let change = || live(resource(cmd::RESOURCE_STATE, "r0", 1, Some(2)), 7);
     for (command, at, step, readings) in [
         (cmd::GET_RESOURCES, 0, change(), 1),
@@ -832,7 +832,7 @@ fn events_come_between_the_answers() {
 
 /// Even when events come faster than they can be read, the state is returned.
 #[test]
-fn a_flood_of_events_does_not_keep_the_state_away() {
+fn constant_overruns_still_give_a_snapshot_marked_inconsistent() {
     let (drbd, script) = script(|request, _| dumps(request, 8));
     script
         .announced
@@ -845,7 +845,7 @@ fn a_flood_of_events_does_not_keep_the_state_away() {
 }
 
 #[test]
-fn a_state_that_never_rests_says_so() {
+fn constant_changes_give_a_snapshot_marked_inconsistent() {
     let (drbd, script) = script(|request, _| dumps(request, 8));
     let change = || live(resource(cmd::RESOURCE_STATE, "r0", 1, Some(2)), 7);
     let steps = (0..40).map(|_| change());
@@ -856,7 +856,7 @@ fn a_state_that_never_rests_says_so() {
 }
 
 #[test]
-fn a_device_without_its_resource_is_not_taken() {
+fn a_snapshot_is_retaken_if_a_device_lacks_its_resource() {
     let (drbd, _) = script(|request, asked| {
         if request[16] == cmd::GET_RESOURCES && asked == 0 {
             return vec![Step::Reply(done())];
@@ -872,7 +872,7 @@ fn a_device_without_its_resource_is_not_taken() {
 
 /// 8.4 lists a connection that is not configured in the initial state only.
 #[test]
-fn an_unconfigured_connection_is_none() {
+fn an_unconfigured_connection_of_drbd_84_is_left_out_of_the_state() {
     let (drbd, script) = script(|_, _| {
         let alone = connection(None, ConnectionState::StandAlone, None);
         let mut steps = initial_state(2);
@@ -885,7 +885,7 @@ fn an_unconfigured_connection_is_none() {
 }
 
 #[test]
-fn raw_events_yield_overruns() {
+fn the_raw_event_stream_reports_an_overrun_and_continues() {
     let (drbd, script) = script(|_, _| initial_state(2));
     script.announced.lock().unwrap().extend([
         live(resource(cmd::RESOURCE_STATE, "r0", 1, Some(2)), 7),
@@ -980,7 +980,7 @@ fn a_watcher_puts_events_in_order() {
 }
 
 #[test]
-fn the_receive_buffer_is_what_was_asked_for() {
+fn the_receive_buffer_defaults_to_1_mib_and_can_be_set() {
     let (drbd, script) = script(|_, _| initial_state(2));
     let asked = || script.receive_buffer.load(Ordering::SeqCst);
     let mut watcher = drbd.watch().unwrap();
@@ -992,7 +992,7 @@ fn the_receive_buffer_is_what_was_asked_for() {
 }
 
 #[test]
-fn a_change_is_applied_when_it_is_whole() {
+fn a_change_of_several_events_is_applied_only_after_the_last() {
     let (drbd, script) = script(|_, _| initial_state(2));
     let mut watcher = drbd.watch().unwrap();
     let first = live(
@@ -1020,7 +1020,7 @@ fn a_change_is_applied_when_it_is_whole() {
 }
 
 #[test]
-fn a_gap_and_an_overrun_are_read_again() {
+fn a_sequence_gap_or_overrun_makes_the_watcher_reread_the_state() {
     // The state is Primary from the second reading on.
     let (drbd, script) = script(|_, asked| initial_state(if asked == 0 { 2 } else { 1 }));
     let mut watcher = drbd.watch().unwrap();
@@ -1049,7 +1049,7 @@ fn a_gap_and_an_overrun_are_read_again() {
 /// are read first, so that the dump finds room and one is enough. Updates that
 /// no state contains are still reported.
 #[test]
-fn a_loss_takes_one_dump() {
+fn an_overrun_costs_one_dump_and_older_events_are_not_applied() {
     let (drbd, script) = script(|_, asked| initial_state(if asked == 0 { 2 } else { 1 }));
     let mut watcher = drbd.watch().unwrap();
     let role = |role, seq| live(resource(cmd::RESOURCE_STATE, "r0", role, Some(2)), seq);
@@ -1076,7 +1076,7 @@ fn a_loss_takes_one_dump() {
 /// The messages that may come between the answers to a state request, and how
 /// often it is sent then.
 #[test]
-fn only_a_whole_dump_counts() {
+fn a_watcher_repeats_the_initial_dump_until_it_is_complete() {
     let exists = |name| resource(cmd::RESOURCE_STATE, name, 2, Some(NOTIFY_CONTINUES));
     let disk = |name| device(cmd::DEVICE_STATE, name, 0, 8, Some(0));
     let whole = || initial_state(2);
@@ -1158,7 +1158,7 @@ fn only_a_whole_dump_counts() {
 }
 
 #[test]
-fn the_state_is_read_again_when_asked_for_or_needed() {
+fn a_watcher_rereads_the_state_on_refresh_or_an_orphaned_event() {
     let (drbd, script) = script(|_, asked| initial_state(if asked == 0 { 2 } else { 1 }));
     let mut watcher = drbd.watch().unwrap();
     let changes = watcher.refresh().unwrap();
@@ -1204,7 +1204,7 @@ fn a_refresh_keeps_nothing_of_earlier_states() {
 }
 
 #[test]
-fn a_state_that_is_never_whole_is_given_up() {
+fn a_watcher_times_out_if_every_dump_overruns() {
     let (drbd, script) = script(|_, asked| {
         let mut steps = initial_state(2);
         if asked > 0 {
@@ -1222,7 +1222,7 @@ fn a_state_that_is_never_whole_is_given_up() {
 
 /// Irrelevant updates do not extend a wait beyond its deadline.
 #[test]
-fn a_wait_that_is_over_ends_among_updates() {
+fn irrelevant_updates_do_not_extend_a_wait_past_its_deadline() {
     let (drbd, script) = script(|_, _| initial_state(2));
     let mut watcher = drbd.watch().unwrap();
     let role = |seq| {
@@ -1261,7 +1261,7 @@ fn events_during_the_dump_are_merged() {
 }
 
 #[test]
-fn waiting_ends() {
+fn wait_for_returns_when_the_latest_state_matches_or_times_out() {
     let (drbd, script) = script(|_, _| initial_state(2));
     let mut watcher = drbd.watch().unwrap();
     let error = watcher
@@ -1294,7 +1294,7 @@ fn waiting_ends() {
 
 /// 8.4's older events come in addition, with sequence numbers of their own.
 #[test]
-fn the_older_events_of_84_do_not_count() {
+fn legacy_events_of_drbd_84_do_not_disturb_the_sequence() {
     let older = || {
         message(cmd::EVENT, 0, 101, |top| {
             top.nest(tla::CFG_CONTEXT, |nest| {
@@ -1329,7 +1329,7 @@ fn unloaded() -> Step {
 }
 
 #[test]
-fn the_module_may_go_away_after_a_loss() {
+fn a_module_unload_after_an_overrun_is_reported_without_a_dump() {
     let (drbd, script) = script(|_, _| initial_state(2));
     let mut watcher = drbd.watch().unwrap();
     let steps = [Step::Overrun, unloaded()];
@@ -1344,7 +1344,7 @@ fn the_module_may_go_away_after_a_loss() {
 }
 
 #[test]
-fn the_module_may_go_away() {
+fn a_module_unload_empties_the_state_and_a_reload_restores_it() {
     let (drbd, script) = script(|_, _| initial_state(2));
     let mut watcher = drbd.watch().unwrap();
     script.announced.lock().unwrap().push_back(unloaded());
@@ -1377,7 +1377,7 @@ fn the_module_may_go_away() {
 }
 
 #[test]
-fn a_split_brain_is_a_signal() {
+fn split_brain_helper_calls_become_split_brain_updates() {
     let (drbd, script) = script(|_, _| initial_state(2));
     let mut watcher = drbd.watch().unwrap();
     let helper = |name: &str, nh_type: u32, seq| {
@@ -1412,7 +1412,7 @@ fn a_split_brain_is_a_signal() {
 }
 
 #[test]
-fn only_what_was_asked_for() {
+fn a_filtered_watcher_or_stream_reports_only_the_named_resources() {
     let (drbd, script) = script(|_, _| initial_state(2));
     let other = || ResourceName::new("other").unwrap();
     let mut watcher = drbd.watch_only([other()]).unwrap();
@@ -1444,7 +1444,7 @@ fn only_what_was_asked_for() {
 
 /// Other resources may be in any state; a wait is only about the named one.
 #[test]
-fn waiting_for_a_resource() {
+fn a_wait_on_a_resource_fails_if_it_is_missing_or_never_syncs() {
     let (drbd, _) = script(|_, _| initial_state(2));
     let mut watcher = drbd.watch().unwrap();
     let nosuch = ResourceName::new("nosuch").unwrap();
@@ -1459,7 +1459,7 @@ fn waiting_for_a_resource() {
 }
 
 #[test]
-fn waiting_for_a_connection_to_end() {
+fn wait_disconnect_returns_only_after_the_connection_breaks() {
     let (drbd, script) = script_of(2, |_, _| {
         let up = connection(Some(1), ConnectionState::Connected, Some(NOTIFY_CONTINUES));
         let mut steps = initial_state(2);
@@ -1479,7 +1479,7 @@ fn waiting_for_a_connection_to_end() {
 }
 
 #[test]
-fn unknown_commands_actions_and_values_survive() {
+fn unknown_commands_actions_and_values_are_passed_on_as_numbers() {
     let (drbd, script) = script(|_, _| vec![]);
     script.announced.lock().unwrap().extend([
         live(resource(cmd::RESOURCE_STATE, "r0", 77, Some(99)), 5),

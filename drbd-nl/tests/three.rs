@@ -137,7 +137,7 @@ fn in_words(state: &State) -> String {
 /// After each step every node sees the same.
 #[test]
 #[ignore = "needs DRBD 9"]
-fn drbd9_the_fake_and_three_nodes() {
+fn drbd9_the_fake_matches_three_real_nodes_after_every_step() {
     let mut builder = Lab::builder()
         .name("drbd-nl-three")
         .packages(["drbd-utils"]);

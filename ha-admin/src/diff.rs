@@ -170,7 +170,7 @@ mod tests {
     use crate::files::tests::example;
 
     #[test]
-    fn changes_are_shown_and_secrets_are_not() {
+    fn diff_shows_changed_settings_and_hides_secrets() {
         let old = example("net { shared-secret hunter1; timeout 60; }");
         let mut new = example("net { shared-secret hunter2; timeout 50; }");
         new.placement = new

@@ -283,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_on_a_node_is_no_third_machine() {
+    fn witness_that_shares_the_kernel_of_a_node_is_detected() {
         let node = MachineFacts::parse("boot=a\nkernel=btime 100 6.1.0");
         for (witness, is_same) in [
             ("boot=b\nkernel=btime 100 6.1.0\ncontainer=", true),

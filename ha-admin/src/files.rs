@@ -375,7 +375,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_disk_changes_for_one_node_wherever_it_was_defined() {
+    fn set_device_changes_the_disk_of_one_node_wherever_drbd_conf_defines_it() {
         let volume =
             "device /dev/drbd0; disk { on-io-error detach; } disk /dev/sdb; meta-disk internal;";
         let numbered = format!("volume 0 {{ {volume} }}");
@@ -405,7 +405,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_node_keeps_its_local_settings() {
+    fn edit_adapted_to_another_node_keeps_the_local_settings_of_that_node() {
         let previous = example("");
         let (mut edited, mut own) = (previous.clone(), previous.clone());
         assert_eq!(edited.adapted_to(&own, None).unwrap(), edited);

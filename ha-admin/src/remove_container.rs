@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_others_keep_their_order() {
+    fn removing_a_container_keeps_the_start_order_of_the_other_containers() {
         let container = |name: &str, after: &str| {
             format!("[[container]]\nname = \"{name}\"\nafter = [{after}]\n")
         };

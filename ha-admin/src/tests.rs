@@ -225,7 +225,7 @@ pub(crate) fn check(plan: impl Fn(&Survey) -> Result<Plan<'static>>, table: &[(S
 }
 
 #[test]
-fn apply_reverts_nothing() {
+fn apply_refuses_to_overwrite_an_edit_or_newer_generation_on_the_peer() {
     const DIFFERS: &str = "refused: placement-differs b";
     check(
         |survey| Apply::default().plan_from(survey),
@@ -312,7 +312,7 @@ fn apply_reverts_nothing() {
 }
 
 #[test]
-fn apply_takes_files_that_it_has_left_for_no_edit() {
+fn files_left_by_an_interrupted_apply_do_not_count_as_a_local_edit() {
     /// Node `a` has received two changed files from an `apply` that has not ended.
     fn received(survey: &mut Survey) -> &mut Survey {
         let config = &mut survey.edit(0, "20s", "25s").edit(0, "old", "new").nodes[0].config;
@@ -353,7 +353,7 @@ fn apply_takes_files_that_it_has_left_for_no_edit() {
 }
 
 #[test]
-fn apply_offers_both_nodes_when_the_local_one_is_behind() {
+fn apply_on_a_node_that_is_behind_suggests_from_with_either_node() {
     let mut survey = healthy();
     survey
         .edit(0, "20s", "25s")
@@ -370,7 +370,7 @@ fn apply_offers_both_nodes_when_the_local_one_is_behind() {
 }
 
 #[test]
-fn apply_checks_against_what_is_in_effect_and_rolls_back_to_it() {
+fn apply_uses_the_applied_files_as_baseline_even_if_a_node_has_edits() {
     let table: [Setup; 3] = [
         |s| _ = s.edit(0, "20s", "25s"),
         |s| _ = s.edit(0, "20s", "25s").edit(1, "20s", "25s"),
@@ -394,7 +394,7 @@ fn apply_checks_against_what_is_in_effect_and_rolls_back_to_it() {
 }
 
 #[test]
-fn a_resumed_change_activates_no_edit() {
+fn resumed_remove_container_is_refused_if_the_files_were_edited_since() {
     fn interrupted(s: &mut Survey) -> &mut Survey {
         let applied = s.nodes[0].config.applied.as_mut().unwrap();
         (applied.pending, applied.pending_by) = (true, Some("remove-container".into()));
@@ -415,7 +415,7 @@ fn a_resumed_change_activates_no_edit() {
 }
 
 #[test]
-fn apply_changes_connections_and_keeps_node_ids() {
+fn apply_of_new_addresses_reconnects_drbd_and_keeps_the_node_ids() {
     check(
         |survey| Apply::default().plan_from(survey),
         &[
@@ -464,7 +464,7 @@ fn apply_changes_connections_and_keeps_node_ids() {
 }
 
 #[test]
-fn create_container_activates_no_other_edit() {
+fn create_container_is_refused_while_unrelated_edits_are_not_applied() {
     let create = CreateContainer::new("r0", "db", ContainerSource::Directory("/root/db".into()));
     let plan = |systemd| {
         let inspection = Inspection {
@@ -520,7 +520,7 @@ fn create_container_activates_no_other_edit() {
 }
 
 #[test]
-fn remove_container_needs_consent_and_all_nodes() {
+fn remove_container_is_refused_without_consent_or_with_an_unreachable_node() {
     let mut remove = RemoveContainer::new("r0", "web");
     check(
         |survey| remove.plan_from(survey),
@@ -542,7 +542,7 @@ fn remove_container_needs_consent_and_all_nodes() {
 }
 
 #[test]
-fn a_replica_is_replaced_only_from_a_good_one() {
+fn replacing_a_disk_or_node_is_refused_without_a_healthy_source_replica() {
     let common: &[(Setup, &str)] = &[
         (
             |s| s.facts(0).damaged = Some("noon".into()),
@@ -592,7 +592,7 @@ fn a_replica_is_replaced_only_from_a_good_one() {
 }
 
 #[test]
-fn create_corrects_an_unfinished_store_and_no_other() {
+fn create_with_other_options_corrects_only_an_unfinished_store() {
     fn create(algorithm: &str) -> Create {
         let nodes = [("a", [10, 0, 0, 1]), ("b", [10, 0, 0, 2])];
         let mut create = Create::new(
@@ -662,7 +662,7 @@ fn create_corrects_an_unfinished_store_and_no_other() {
 }
 
 #[test]
-fn a_signal_rolls_the_plan_back() {
+fn signal_skips_the_remaining_steps_and_rolls_the_plan_back() {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
     let (signal, done) = (

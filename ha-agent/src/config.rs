@@ -233,7 +233,7 @@ endpoints = ["http://10.0.254.1:2379"]
 "#;
 
     #[test]
-    fn the_member_on_this_node_is_known() {
+    fn etcd_endpoint_is_local_only_if_it_names_this_node() {
         for (endpoint, here) in [
             ("http://127.0.0.1:2379/", true),
             ("https://node1.example.org:2379", true),
@@ -247,7 +247,7 @@ endpoints = ["http://10.0.254.1:2379"]
     }
 
     #[test]
-    fn a_long_lease_allows_for_a_slow_etcd() {
+    fn etcd_timeout_grows_with_the_lease_from_3_to_10_seconds() {
         for (lease, patience) in [(16, 3), (60, 3), (160, 8), (3600, 10)] {
             let config = timing(ha_arbiter::Nodes::NONE, Duration::from_secs(lease));
             assert_eq!(config.patience, Duration::from_secs(patience));
@@ -256,7 +256,7 @@ endpoints = ["http://10.0.254.1:2379"]
     }
 
     #[test]
-    fn a_machine_is_named_as_systemd_names_it() {
+    fn machine_id_matches_the_app_specific_id_of_systemd() {
         // What `systemd-id128 machine-id --app-specific=7d2190a63c5e4f0b9a681fe2c04bd873` prints on
         // that machine.
         let id = of_machine("0123456789abcdef0123456789abcdef\n");
@@ -283,7 +283,7 @@ endpoints = ["http://10.0.254.1:2379"]
     }
 
     #[test]
-    fn the_defaults_fit_those_of_drbd() {
+    fn default_timing_follows_from_the_default_ping_times_of_drbd() {
         let config = config(PLACEMENT, |_| {}).unwrap();
         assert_eq!(
             config.setup.notices_loss,
@@ -317,7 +317,7 @@ endpoints = ["http://10.0.254.1:2379"]
     }
 
     #[test]
-    fn what_cannot_be_safe_is_refused() {
+    fn unsafe_or_incomplete_agent_settings_are_refused_with_the_reason() {
         let with = |more: &str| format!("{PLACEMENT}{more}");
         for (placement, fencing, says) in [
             (PLACEMENT.to_owned(), None, "fencing resource-and-stonith"),

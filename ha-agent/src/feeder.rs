@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn each_store_has_until_its_own_deadline() {
+    fn watchdog_is_fed_only_within_the_earliest_deadline_of_all_stores() {
         let seconds = Duration::from_secs;
         let (mut feeder, mut device) = (Feeder::default(), Fake::default());
         for (store, until) in [("r0", 100), ("r1", 103)] {
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_holds_across_a_crash() {
+    fn restarted_feeder_inherits_the_watchdog_deadline_of_the_crashed_agent() {
         let seconds = Duration::from_secs;
         let poll = |feeder: &mut Feeder, at| {
             let mut device = Fake::default();

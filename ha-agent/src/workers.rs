@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocked_work_delays_no_other() {
+    fn blocked_job_does_not_delay_other_jobs() {
         let workers = Workers::new("test");
         for count in [3, 40, 40] {
             let all = Arc::new(std::sync::Barrier::new(count + 1));

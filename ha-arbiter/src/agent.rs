@@ -650,7 +650,7 @@ mod tests {
     }
 
     #[test]
-    fn times_that_do_not_fit_are_refused() {
+    fn lease_too_short_for_the_other_timeouts_is_refused() {
         let seconds = Duration::from_secs;
         test_config().check().unwrap();
         let short = Config {
@@ -674,7 +674,7 @@ mod tests {
 
     /// Follows a standby through each step and wait, from a missing record to a running service.
     #[test]
-    fn a_node_takes_over() {
+    fn standby_acquires_the_record_serves_and_steps_down_when_renewals_stop() {
         let [node1, node2] = [0, 1].map(|place| Node::new(place).unwrap());
         let mut engine = Memory::new();
         let mut agent = Agent::new(node2, Arc::new(test_config()), Duration::ZERO);
@@ -760,7 +760,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_outlasts_only_changes_by_this_node() {
+    fn fence_proof_survives_only_record_changes_made_by_this_node() {
         let setup = Arc::new(test_config());
         let [me, lost] = [0, 1].map(|n| setup.nodes.iter().nth(n).unwrap());
         let seen = |revision| VersionedRecord {
@@ -786,7 +786,7 @@ mod tests {
 
     /// The owner's disk had failed, and its node is back from a restart.
     #[test]
-    fn an_owner_is_only_waited_for_if_it_could_serve() {
+    fn takeover_waits_for_a_connected_owner_only_if_its_data_is_current() {
         let [node1, node2] = [0, 1].map(|place| Node::new(place).unwrap());
         let takes_after = |current| {
             let mut engine = Memory::new();
@@ -817,7 +817,7 @@ mod tests {
     /// The engine has executed a switchover, but the agent only gets the conflict of a repeated
     /// request.
     #[test]
-    fn a_move_whose_answer_was_lost_does_not_begin_again() {
+    fn switchover_whose_etcd_response_was_lost_is_not_repeated() {
         let [node1, node2] = [0, 1].map(|place| Node::new(place).unwrap());
         let both = test_config().nodes;
         let mut engine = Memory::new();

@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets() {
+    fn node_set_adds_removes_and_lists_up_to_32_nodes() {
         let [a, b, last] = [0, 1, 31].map(|place| Node::new(place).unwrap());
         assert_eq!(Node::new(32), None);
         let both = Nodes::only(a).with(last);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn names_do_not_depend_on_their_order() {
+    fn members_are_numbered_independently_of_the_order_of_their_names() {
         let members = Members::new(["node2", "node1"]).unwrap();
         assert_eq!(members, Members::new(["node1", "node2"]).unwrap());
         let node = members.node("node2").unwrap();

@@ -46,7 +46,7 @@ fn refused(result: Result<impl std::fmt::Debug, Error>, kind: ErrorKind, says: &
 /// Random requests in random order: etcd gives the same answers as the engine
 /// of the model check.
 #[test]
-fn it_is_like_the_engine_of_the_model() {
+fn etcd_answers_random_requests_like_the_in_memory_engine() {
     let server = Server::start(1, &[]);
     let mut real = connect(&server);
     let mut model = Memory::new();
@@ -129,7 +129,7 @@ fn it_is_like_the_engine_of_the_model() {
 }
 
 #[test]
-fn a_lease_that_has_ended_is_lost() {
+fn renewing_an_expired_or_superseded_lease_fails_as_lost() {
     let server = Server::start(1, &[]);
     let mut etcd = connect(&server);
     let mut swap = first();
@@ -181,7 +181,7 @@ fn fewer_than_three_members_are_refused() {
 /// One of three members hangs, then another one is lost: the remaining ones
 /// answer as long as they are a majority.
 #[test]
-fn members_hang_and_are_lost() {
+fn requests_succeed_only_while_a_majority_of_members_answers() {
     let mut server = Server::start(3, &[]);
     let options = EtcdOptions::new(server.endpoints()).deadline(Duration::from_secs(3));
     let mut etcd = Etcd::connect(options, "r0", members(), "node1").unwrap();
@@ -254,7 +254,7 @@ fn only_the_leader_hands_over_and_only_to_a_member_that_answers() {
 /// A leader that has just lost its followers still answers keep-alives. This
 /// does not count as a renewal.
 #[test]
-fn a_leader_without_followers_renews_nothing() {
+fn lease_renewal_fails_at_a_leader_that_has_lost_its_followers() {
     let server = Server::start(3, &[]);
     let leader = server.leader();
     let options =
@@ -274,7 +274,7 @@ fn a_leader_without_followers_renews_nothing() {
 }
 
 #[test]
-fn another_cluster_and_an_older_state_are_refused() {
+fn foreign_etcd_cluster_or_one_restored_from_a_backup_is_refused() {
     let (mut server, other) = (Server::start(1, &[]), Server::start(1, &[]));
     let mut etcd = connect(&server);
     let (seen, _) = etcd.acquire(&first()).unwrap();
@@ -342,7 +342,7 @@ fn another_cluster_and_an_older_state_are_refused() {
 }
 
 #[test]
-fn a_full_etcd_says_so() {
+fn write_to_a_full_etcd_fails_with_the_remedy_and_reads_still_work() {
     let server = Server::start(1, &["--quota-backend-bytes=300000"]);
     let mut etcd = connect(&server);
     let (seen, _) = etcd.acquire(&first()).unwrap();
@@ -362,7 +362,7 @@ fn a_full_etcd_says_so() {
 }
 
 #[test]
-fn users_and_their_tokens() {
+fn wrong_password_is_denied_and_a_lost_auth_token_is_renewed() {
     let mut server = Server::start(1, &[]);
     server.enable_auth();
     let stranger = Etcd::connect(options(&server), "r0", members(), "node1")
@@ -402,7 +402,7 @@ fn users_and_their_tokens() {
 }
 
 #[test]
-fn certificates() {
+fn tls_connects_only_with_the_right_ca_and_client_certificate() {
     let (ours, theirs) = (server::authority(), server::authority());
     let server = Server::start_with_tls(&ours);
     let good = options(&server).ca(ours.pem.clone());
@@ -442,7 +442,7 @@ fn certificates() {
 
 /// For when people decide from then on, without the record. They are told which nodes had all of the data.
 #[test]
-fn a_record_is_forgotten() {
+fn forget_deletes_the_record_and_returns_the_nodes_with_current_data() {
     let server = Server::start(1, &[]);
     let mut etcd = connect(&server);
     assert_eq!(etcd.forget().unwrap(), None);
@@ -482,7 +482,7 @@ fn a_record_is_forgotten() {
 }
 
 #[test]
-fn agents_leave_each_other_notes() {
+fn notes_reach_other_clients_and_expire_without_changing_the_record() {
     let server = Server::start(1, &[]);
     let (mut etcd, mut other) = (connect(&server), connect(&server));
     etcd.leave("disarmed", Some("Ann: a new switch"), None)
@@ -511,7 +511,7 @@ fn agents_leave_each_other_notes() {
 
 /// Their nodes have the same names, as those of many clusters.
 #[test]
-fn two_clusters_of_nodes_with_one_prefix_are_told_apart() {
+fn second_cluster_that_uses_the_same_key_prefix_is_refused() {
     let server = Server::start(1, &[]);
     let connect = |node: &str, machine: &str, prefix: &str| {
         let options = options(&server).machine(machine).prefix(prefix);

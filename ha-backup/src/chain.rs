@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_with_one_uuid_are_chained_by_their_transactions() {
+    fn streams_that_share_a_uuid_are_chained_by_transaction_id() {
         let mut all = namesakes(&[
             ("a", 1, None),
             ("b", 2, Some(1)),
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn parents_that_were_sent_from_a_copy_are_assumed() {
+    fn parent_with_another_transaction_id_is_chained_and_marked_as_assumed() {
         let all = files(&[
             ("20200101T000000Z", (1, 7), None),
             ("20200101T000000Z.1", (9, 6), None),
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parent_that_may_be_either_of_two_subvolumes_is_damage() {
+    fn ambiguous_parent_subvolume_is_reported_as_damage() {
         let all = namesakes(&[
             ("20200101T000000Z.1", 1, None),
             ("20200101T000000Z.2", 1, None),
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_and_cycles_are_damage() {
+    fn chain_with_a_gap_or_a_cycle_is_reported_as_damaged() {
         for all in [[stream(1, 0), stream(3, 2)], [stream(2, 3), stream(3, 2)]] {
             assert_eq!(
                 chain(&all, "3").unwrap_err().kind(),

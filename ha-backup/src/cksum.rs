@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_values() {
+    fn checksum_matches_known_values_of_posix_cksum() {
         let mut sum = Cksum::default();
         assert_eq!(sum.printed(), [4_294_967_295, 0]);
         sum.update(b"123456789");

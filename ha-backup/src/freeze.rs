@@ -392,7 +392,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_failed_thaw_stays_recorded() {
+    fn recovery_keeps_only_containers_that_failed_to_thaw_in_the_record() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("frozen");
         let name = |lxcpath: &Path, container: &str| FrozenContainer {

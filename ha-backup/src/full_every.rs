@@ -61,7 +61,7 @@ mod tests {
     use btrfs_ops::retention::{Item, Schedule};
 
     #[test]
-    fn a_policy_keeps_exactly_the_starts_of_chains() {
+    fn full_stream_periods_start_at_the_snapshots_that_retention_keeps() {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         let start: Timestamp = "2024-01-10T00:00Z".parse().unwrap();
         let times: Vec<_> = start.series(7.hours()).take(3000).collect();

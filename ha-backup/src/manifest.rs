@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_move_and_others_stay() {
+    fn relocation_rewrites_only_paths_below_the_container_directory_and_rootfs() {
         let manifest = Manifest {
             home: Bytes(b"/srv/c/app".to_vec()),
             rootfs: Bytes(b"/srv/fs/app".to_vec()),
@@ -324,7 +324,7 @@ lxc.cgroup.dir = /new";
     }
 
     #[test]
-    fn round_trip_through_the_configuration() {
+    fn manifest_round_trips_as_a_comment_in_the_lxc_config() {
         let manifest = Manifest {
             version: VERSION,
             home: Bytes(b"/srv/\xff".to_vec()),

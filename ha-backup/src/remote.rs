@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_for_stream_files_needs_no_program() {
+    fn remote_command_for_stream_files_drops_the_trailing_program() {
         for (given, used) in [
             ("ssh nas", "ssh nas"),
             ("ssh -p 22 backup", "ssh -p 22 backup"),

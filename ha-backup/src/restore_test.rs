@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_containers_output_is_one_short_line() {
+    fn container_output_is_cut_to_one_short_line_without_control_characters() {
         let line = one_line(&b"a\nweb: passed\r\x1b[2K\xff".repeat(10_000));
         assert!(
             !line.contains(char::is_control) && line.len() < 4000,

@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_files_of_backups_are_served() {
+    fn paths_outside_the_backup_files_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("web")).unwrap();
         std::fs::write(dir.path().join("web/20200101T000000Z.config"), "abc").unwrap();

@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_restore_that_begins_is_not_removed_as_abandoned() {
+    fn concurrent_cleanup_does_not_remove_the_staging_dir_of_a_new_restore() {
         let dir = tempfile::tempdir().unwrap();
         let (name, has_ended) = (ContainerName::new("web").unwrap(), AtomicBool::new(false));
         let (mut removed, mut restores) = (0, Ok(()));

@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_system_is_renamed_throughout() {
+    fn renewing_a_system_replaces_hostname_hosts_entry_and_machine_id() {
         let dir = tempfile::tempdir().unwrap();
         let root = Dir::open(dir.path()).unwrap();
         let id = "0123456789abcdef0123456789abcdef\n";

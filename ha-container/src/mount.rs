@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_of_the_host() {
+    fn a_mount_entry_yields_its_host_paths_and_whether_they_are_writable() {
         for (line, expected) in [
             ("/a\\040b data none bind 0 0", vec![("/a b", true)]),
             ("/a data tmpfs rw,rbind,ro", vec![("/a", false)]),

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_of_a_command() {
+    fn a_command_is_split_into_words_with_shell_quoting() {
         for (command, expected) in [
             ("/a/up.sh", vec!["/a/up.sh"]),
             (

@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_come_from_keys_through_includes_and_the_fstab() {
+    fn used_paths_are_collected_from_keys_includes_and_the_fstab() {
         let config = "lxc.rootfs.path = overlay:/no/base:/no/c/app/delta\nlxc.include = /no/c/app/conf.d\n\
             lxc.hook.stop = /cleared\nlxc.hook =\nlxc.environment = A=/not/a/path\nlxc.hook.start = /inside\n\
             lxc.net.7.script.up = A=1 '/no/up it' relative\n# lxc.mount.entry = /comment a none bind\n";
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_container_can_write_to_is_data() {
+    fn a_bind_source_is_classed_as_system_rootfs_home_or_other_data() {
         for (entry, expected) in [
             ("/run/dbsock a none bind", Place::Elsewhere),
             ("/usr/share/data a none bind", Place::Elsewhere),

@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_way_to_name_a_containers_data_is_a_use() {
+    fn any_reference_to_a_containers_directory_makes_the_referrer_a_user() {
         let dir = tempfile::tempdir().unwrap();
         let top = dir.path().canonicalize().unwrap();
         let (lxcpath, home) = (top.join("lxc"), top.join("lxc/files"));

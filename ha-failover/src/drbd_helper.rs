@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn markers_follow_the_events() {
+    fn drbd_events_set_and_clear_the_split_brain_and_current_markers() {
         let dir = tempfile::tempdir().unwrap();
         let (split, current) = (dir.path().join("split"), dir.path().join("current"));
         let after = |event: &str, name: &str| {

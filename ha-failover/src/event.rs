@@ -419,7 +419,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_others_wrote_does_not_write_to_the_terminal() {
+    fn control_characters_from_peers_and_programs_are_escaped_in_events() {
         let evil = || "evil\x1b[2J".to_owned();
         let report = |outcome| EventKind::Over(Report::new("r0", outcome, Duration::ZERO));
         for what in [
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn rates() {
+    fn rate_is_per_second_and_absent_for_short_intervals_or_overflow() {
         assert_eq!(rate(1000, Duration::from_millis(99)), None);
         assert_eq!(rate(1000, Duration::from_millis(500)), Some(2000));
         assert_eq!(rate(0, Duration::from_secs(1)), Some(0));
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resync_is_told_when_it_moves() {
+    fn resync_event_with_rate_and_eta_is_emitted_only_on_progress() {
         let mut syncing = Syncing::new();
         let at = Duration::from_secs;
         assert!(syncing.shows(at(0), 5000, true).is_some());

@@ -540,7 +540,7 @@ mod tests {
     /// A thread that has answered holds nothing any more: the next operation of the same process
     /// may start.
     #[test]
-    fn the_lock_is_free_once_the_answer_is_there() {
+    fn operation_lock_can_be_retaken_as_soon_as_a_timed_call_returns() {
         let dir = tempfile::tempdir().unwrap();
         let text = format!(
             "version = 1\n[local]\nstate_dir = \"{}\"\n[[resource]]\nname = \"r0\"\nmount = \"/srv/store1\"\n\

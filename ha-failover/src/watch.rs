@@ -293,7 +293,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_follows_the_placement_and_ends_with_its_reader() {
+    fn watch_reloads_the_placement_and_stops_when_the_receiver_is_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("placement.toml");
         let place = |node: &str| {

@@ -76,7 +76,7 @@ fn urls_are_completed_and_their_queries_hidden() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn invalid_monitoring_keys_are_refused_with_the_reason() {
     for (result, names) in [
         (
             parse("client_network = [{ interface = '' }]", "", ""),

@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drbd_asks_about_one_node() {
+    fn fence_peer_picks_the_peer_by_address_or_as_the_only_other_node() {
         let node = |name: &str, last: u8| (name.to_owned(), IpAddr::from([10, 0, 254, last]));
         let mut managed = ManagedResource {
             id: "r0".into(),

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn restarts_become_rarer() {
+    fn restarts_of_each_container_back_off_up_to_five_minutes() {
         let dir = tempfile::tempdir().unwrap();
         let begun = |container: &str, from: u64, to: u64| -> Vec<u64> {
             let restarts = RestartBackoff::new(dir.path(), "r0");

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_clean_node_is_off() {
+    fn node_counts_as_off_only_if_cleanly_offline_with_stonith_enabled() {
         let lost = |seen: &str, name: &str, says: &str| {
             let seen = judged(seen, name);
             assert!(
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_told_with_their_reason() {
+    fn failed_actions_of_the_resource_are_listed_with_their_reason() {
         let seen = "<failures>\
             <failure op_key=\"r0_promote_0\" node=\"node2\" exitstatus=\"error\" exitreason=\"not fenced\" task=\"promote\"/>\
             <failure op_key=\"r0_monitor_10000\" node=\"node1\" exitstatus=\"not running\" exitreason=\"\" task=\"monitor\"/>\
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_left_has_stopped_the_resource() {
+    fn resource_counts_as_stopped_on_a_node_only_if_its_last_action_says_so() {
         let history = |operations: &[(&str, &str, &str)]| {
             let operation = |(name, call, code): &(&str, &str, &str)| {
                 format!(
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_read_as_it_was_written() {
+    fn outdated_constraint_round_trips_through_xml() {
         let ones = constraint("failover-outdated-1-2", "r0", "node<2>");
         let found = format!(
             "<xpath-query>{ones}{}</xpath-query>",

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn containers_are_started_in_their_order() {
+    fn autostart_lists_containers_by_group_and_start_order() {
         let dir = tempfile::tempdir().unwrap();
         let store = LxcPath::new(dir.path()).unwrap();
         for (name, text) in [

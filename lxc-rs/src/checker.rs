@@ -407,7 +407,7 @@ mod tests {
     use crate::sys::tests::skip;
 
     #[test]
-    fn what_is_wrong_and_what_is_right() {
+    fn valid_lines_pass_and_renamed_or_misspelt_keys_are_reported() {
         let dir = tempfile::tempdir().unwrap();
         let store = LxcPath::new(dir.path()).unwrap();
         let findings = |text: &str| -> Vec<(usize, Problem)> {
@@ -515,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tables_are_those_of_the_library() {
+    fn the_recorded_key_tables_match_liblxc() {
         let library = library();
         if library.version != RECORDED {
             skip(&format!(
@@ -718,7 +718,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_findings_where_the_library_refuses_it() {
+    fn a_file_has_findings_exactly_when_liblxc_refuses_it() {
         let library = library();
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("case");
@@ -743,7 +743,7 @@ mod tests {
     /// The table alone never rejects what the library accepts, and it rejects every key that the
     /// library does not have, with the same result.
     #[test]
-    fn the_recorded_table_judges_keys() {
+    fn the_recorded_table_accepts_and_rejects_the_same_keys_as_liblxc() {
         let library = library();
         if library.version != RECORDED {
             skip(&format!(

@@ -433,7 +433,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn networks_have_the_numbers_that_they_have() {
+    fn bridges_are_found_across_sparse_network_indexes_and_includes() {
         let dir = tempfile::tempdir().unwrap();
         let store = LxcPath::new(dir.path()).unwrap();
         let more = dir.path().join("more.conf");

@@ -396,7 +396,7 @@ mod tests {
         lxc.environment = A=1\nrubbish \xff\nlxc.environment = \"B = 2\"\nlxc.uts.name = m2";
 
     #[test]
-    fn nothing_is_lost() {
+    fn parsing_and_writing_a_file_preserves_every_byte() {
         for text in [TEXT, b"", b"\n", b"no end", b"\0\xff=\n=x\n = \n"] {
             assert_eq!(ConfigFile::parse(text).to_bytes(), text);
         }
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_said_changes() {
+    fn set_push_and_remove_change_only_the_lines_of_their_key() {
         let mut file = ConfigFile::parse(TEXT);
         file.set("lxc.net.0.type", "empty");
         file.push("lxc.environment", "C=\n3");
@@ -451,7 +451,7 @@ mod tests {
 
     #[test]
     #[cfg_attr(miri, ignore = "Miri has no fchown")]
-    fn files_are_written_whole() {
+    fn write_replaces_the_file_and_leaves_no_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("config");
         let mut config = ConfigFile::parse(TEXT);

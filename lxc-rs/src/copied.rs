@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_has_a_configuration_of_its_own() {
+    fn a_copys_configuration_gets_its_own_name_paths_and_mac_addresses() {
         let text = "\
 # made by hand, /srv/store1/containers/app
 lxc.uts.name = app
@@ -164,7 +164,7 @@ lxc.log.file=/var/log/app/application
     }
 
     #[test]
-    fn an_included_file_does_not_lead_back_to_the_original() {
+    fn a_copy_overrides_included_rootfs_name_and_mac_of_the_original() {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("app"), dir.path().join("app-old"));
         std::fs::create_dir(&from).unwrap();

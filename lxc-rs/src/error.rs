@@ -340,7 +340,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_word_and_the_first_cause_first() {
+    fn an_error_is_pointer_sized_and_lists_liblxcs_causes_in_order() {
         assert_eq!(size_of::<Error>(), size_of::<usize>());
         let log = LogLine::parse_all(
             "lxc-rs 1 ERROR a - a.c:f:1 - first\nlxc-rs 1 ERROR a - a.c:g:2 - second\n",
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn debug_is_one_short_line() {
+    fn debug_output_of_a_long_error_is_one_short_line() {
         let output = "ä line\n".repeat(1000);
         let error = Error::new(ErrorKind::Populate, "create", output).on("m1", Path::new("/a"));
         let line = format!("{error:?}");
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_is_printed_or_a_source() {
+    fn a_cause_appears_in_the_message_or_as_source_but_not_both() {
         use std::error::Error as _;
         let os = Error::io("create", "no file", io::Error::from_raw_os_error(libc::EIO))
             .at(Path::new("/a"));

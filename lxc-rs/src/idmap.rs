@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_go_by_their_ranges() {
+    fn ids_are_mapped_by_their_range_and_malformed_ranges_are_refused() {
         let map = IdMap::parse([
             &b"u 0 100000 1000"[..],
             b"g  0 200000 1000",

@@ -290,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn includes_are_read_in_their_place_and_end() {
+    fn includes_are_expanded_in_place_and_an_include_cycle_terminates() {
         let root = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| {
             let file = root.path().join(name);

@@ -3,7 +3,7 @@
 use crate::sys::Version;
 
 /// The release that the tables below are from;
-/// `the_tables_are_those_of_the_library` compares them with it.
+/// `the_recorded_key_tables_match_liblxc` compares them with it.
 pub(crate) const RECORDED: Version = Version {
     major: 5,
     minor: 0,

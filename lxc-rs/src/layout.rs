@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_move_and_their_likes_stay() {
+    fn rebase_rewrites_paths_below_the_directory_but_not_similar_ones() {
         let text = b"lxc.rootfs.path = btrfs:/srv/m1/rootfs\nlxc.hook.start=/srv/m1/h a:/srv/m1\n\
             lxc.mount.entry = /srv/m10/x y /mnt/srv/m1/z\n";
         let moved = rebase(text, Path::new("/srv/m1"), Path::new("/srv/web"));
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_is_read_without_liblxc() {
+    fn containers_and_snapshots_are_listed_without_liblxc() {
         let dir = tempfile::tempdir().unwrap();
         let store = dir.path().join("store");
         for name in ["m2", "m1", ".hidden"] {

@@ -115,7 +115,7 @@ second line
 ";
 
     #[test]
-    fn lines_are_read_and_noise_is_no_cause() {
+    fn log_lines_are_parsed_and_harmless_errors_are_not_causes() {
         let lines = LogLine::parse_all(LOG);
         assert_eq!(lines.len(), 3);
         assert_eq!(lines[0].level, LogLevel::Info);

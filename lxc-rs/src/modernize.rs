@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn each_type_begins_a_network() {
+    fn each_legacy_network_type_line_starts_a_new_network_index() {
         assert_eq!(
             modern(
                 "lxc.network.type = veth\nlxc.network.link=br0\n# out\nlxc.betwork.type = macvlan\n\
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_needs_a_decision_is_left() {
+    fn ambiguous_legacy_keys_are_left_unchanged() {
         for text in [
             "lxc.network.link = br0\nlxc.network.type = veth\n",
             "lxc.network.type = veth\nlxc.net.0.type = veth\n",
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_driver_stands_before_its_path() {
+    fn the_legacy_rootfs_backend_becomes_a_prefix_of_the_rootfs_path() {
         for (text, now) in [
             (
                 "lxc.rootfs = /a\nlxc.rootfs.backend = btrfs\n",

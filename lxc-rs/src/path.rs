@@ -412,7 +412,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_cannot_be() {
+    fn empty_hidden_overlong_and_malformed_container_names_are_refused() {
         let long = "x".repeat(300);
         for name in [
             "", ".", "..", ".hidden", "a/b", "a\0b", "a\nb", "a\tb", &long,

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_waits_for_its_call_and_ends_without_one() {
+    fn a_prepared_helper_waits_for_its_call_and_exits_when_dropped() {
         let name = ContainerName::new("web").unwrap();
         let prepared = PreparedCall::start(Path::new("/not/there/yet"), name).unwrap();
         assert!(

@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn driver_and_path() {
+    fn a_rootfs_value_splits_into_an_optional_driver_and_a_path() {
         let parse = |value: &str| {
             let rootfs = Rootfs::parse(OsStr::new(value));
             (rootfs.driver, rootfs.path)
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_line_counts_and_includes_are_followed() {
+    fn the_last_rootfs_line_wins_including_lines_of_included_files() {
         let dir = tempfile::tempdir().unwrap();
         let common = dir.path().join("a.conf");
         fs::write(&common, "lxc.rootfs.path = dir:/included\n").unwrap();

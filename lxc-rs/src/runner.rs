@@ -521,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn the_program_runs_from_memory() {
+    fn the_helper_program_runs_from_a_memory_file() {
         ends(|run| {
             let program = up(&program_in_memory()?)?;
             Ok(run(Path::new(&format!(
@@ -532,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn where_memory_is_not_executable_it_runs_from_a_private_directory() {
+    fn the_fallback_runs_the_helper_from_a_private_directory_and_removes_it() {
         ends(|run| {
             from_directory(|path| {
                 let dir = path.parent().unwrap().metadata().unwrap();

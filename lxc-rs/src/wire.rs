@@ -536,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn every_request_survives_and_no_cut_is_accepted() {
+    fn every_request_round_trips_and_is_refused_when_truncated() {
         let attach = Attach {
             argv: vec![b"/bin/sh".to_vec(), b"-c".to_vec()],
             keep_env: true,
@@ -563,7 +563,7 @@ mod tests {
     }
 
     #[test]
-    fn every_event_survives_and_no_cut_is_accepted() {
+    fn every_event_and_reply_round_trips_and_is_refused_when_truncated() {
         all::<Event>().iter().for_each(survives);
         all::<Reply>().iter().for_each(survives);
         all::<Failure>().iter().for_each(survives);
@@ -582,7 +582,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_in_pieces() {
+    fn frames_are_reassembled_from_single_bytes_and_oversized_ones_refused() {
         let mut stream = Vec::new();
         send(&mut stream, b"one").unwrap();
         send(&mut stream, b"").unwrap();

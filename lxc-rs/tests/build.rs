@@ -22,7 +22,7 @@ fn cargo(arguments: &[&str], set: &[(&str, &str)]) -> Output {
 
 #[test]
 #[ignore = "deep: builds the crate three times over"]
-fn deep_builds_without_liblxc() {
+fn deep_without_liblxc_only_the_docs_and_the_dlopen_feature_build() {
     let linked = cargo(&["check"], &[]);
     let said = String::from_utf8_lossy(&linked.stderr);
     assert!(!linked.status.success(), "{said}");
@@ -43,7 +43,7 @@ fn deep_builds_without_liblxc() {
 }
 
 #[test]
-fn the_helper_gets_the_flags_without_instrumentation() {
+fn the_helper_is_built_with_the_rustflags_except_instrumentation() {
     let given = "-C linker=cc --sysroot /a -Zsanitizer=address -C passes=sancov-module \
         --codegen=prefer_dynamic -Clink-arg=-Wl,-z,now -C target-feature=+aes,+crt-static";
     let passed = "-Clinker=cc --sysroot /a -Clink-arg=-Wl,-z,now -Ctarget-feature=+aes,-crt-static";

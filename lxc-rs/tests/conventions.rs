@@ -91,7 +91,7 @@ fn a_rename_that_fails_half_way_may_have_taken_effect() {
 }
 
 #[test]
-fn a_moved_spec_refuses_a_closure_of_another_thread() {
+fn create_on_another_thread_refuses_a_populate_closure_that_is_not_send() {
     let (_dir, m1) = stopped_container();
     let create = |spec: CreateSpec<'static>| {
         let store = m1.lxcpath().clone();

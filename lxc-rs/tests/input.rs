@@ -9,7 +9,7 @@ use lxc_rs::{
 };
 
 #[test]
-fn an_lxcpath_is_an_existing_directory() {
+fn an_lxcpath_that_is_not_an_existing_directory_is_refused() {
     let error = LxcPath::new("/no/such/dir").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::InvalidPath);
     assert_eq!(error.raw_os_error(), Some(libc::ENOENT));
@@ -27,7 +27,7 @@ fn an_lxcpath_is_an_existing_directory() {
 }
 
 #[test]
-fn an_lxcpath_is_canonical() {
+fn an_lxcpath_through_a_symlink_is_canonicalized() {
     let dir = tempfile::tempdir().unwrap();
     let (real, link) = (dir.path().join("real"), dir.path().join("link"));
     fs::create_dir(&real).unwrap();
@@ -39,7 +39,7 @@ fn an_lxcpath_is_canonical() {
 }
 
 #[test]
-fn what_is_not_there_is_not_defined() {
+fn opening_a_missing_container_fails_with_not_defined() {
     let dir = tempfile::tempdir().unwrap();
     let store = LxcPath::new(dir.path()).unwrap();
     assert!(list(&store).unwrap().is_empty());
@@ -67,7 +67,7 @@ fn what_is_not_there_is_not_defined() {
 }
 
 #[test]
-fn queries_need_no_node() {
+fn queries_on_stopped_containers_work_without_a_test_node() {
     let dir = tempfile::tempdir().unwrap();
     let store = LxcPath::new(dir.path()).unwrap();
     let text = "lxc.uts.name = m1\nlxc.environment = A=1\nlxc.environment = B=2\nlxc.rootfs.path = btrfs:/x/m1/rootfs\n";
@@ -163,7 +163,7 @@ fn a_handle_does_not_keep_the_log_file_open() {
 /// leaks.
 #[test]
 #[ignore = "deep: needs valgrind"]
-fn deep_valgrind() {
+fn deep_valgrind_finds_no_error_in_calls_on_stopped_containers() {
     let output = Command::new("valgrind")
         .args(["-q", "--error-exitcode=99", "--leak-check=full"])
         .arg("--errors-for-leak-kinds=definite")
@@ -173,7 +173,11 @@ fn deep_valgrind() {
             "/tests/valgrind.supp"
         ))
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "queries_need_no_node", "--test-threads=1"])
+        .args([
+            "--exact",
+            "queries_on_stopped_containers_work_without_a_test_node",
+            "--test-threads=1",
+        ])
         .output();
     let output = match output {
         Ok(output) => output,

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn layout() {
+    fn a_gratuitous_arp_frame_has_the_expected_bytes() {
         let mac = "02:00:5e:10:20:30".parse().unwrap();
         let frame = frame(Ipv4Addr::new(10, 1, 0, 20), mac);
         let expected = "ffffffffffff02005e1020300806000108000604000102005e1020300a010014\
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     #[cfg_attr(miri, ignore = "Miri has no if_nametoindex")]
-    fn what_cannot_be_a_host() {
+    fn announce_refuses_non_unicast_addresses_and_unknown_interfaces() {
         let mac: MacAddress = "02:00:5e:10:20:30".parse().unwrap();
         for address in [
             Ipv4Addr::UNSPECIFIED,

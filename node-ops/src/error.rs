@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_layer_is_printed() {
+    fn an_error_prints_operation_object_text_and_errno() {
         let error = Error::os("mount", "/dev/drbd0", Errno::EMEDIUMTYPE).with_text("not now");
         assert_eq!(error.kind(), ErrorKind::NotReady);
         assert_eq!(error.raw_os_error(), Some(libc::EMEDIUMTYPE));
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn holders_are_named_last() {
+    fn a_busy_error_lists_the_holders_at_the_end_of_its_message() {
         let swap = |path: &str| Holder::Swap { path: path.into() };
         let error = Error::message(ErrorKind::Busy, "unmount", "/srv", "in use")
             .with_holders(vec![swap("/srv/a"), swap("/srv/b")]);

@@ -395,14 +395,15 @@ mod tests {
 
     /// The umask belongs to the process, and other tests run at the same time.
     #[test]
-    fn whatever_the_umask() {
+    fn files_and_directories_get_their_modes_under_any_umask() {
         const INSIDE: &str = "FILES_TEST_DIR";
         let Some(dir) = std::env::var_os(INSIDE).map(PathBuf::from) else {
             for umask in ["0", "0777"] {
                 let dir = tempfile::tempdir().unwrap();
                 let test = std::env::current_exe().unwrap();
-                let run =
-                    format!("umask {umask}; exec \"$0\" --exact files::tests::whatever_the_umask");
+                let run = format!(
+                    "umask {umask}; exec \"$0\" --exact files::tests::files_and_directories_get_their_modes_under_any_umask"
+                );
                 let status = Command::new("sh")
                     .args(["-c", &run])
                     .arg(test)
@@ -512,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_or_not_at_all() {
+    fn a_replacement_changes_the_file_completely_or_not_at_all() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let left = dir.path().join(".file.new");

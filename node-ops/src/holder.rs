@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_only_has_a_device_open_does_not_claim_it() {
+    fn a_process_that_only_has_a_device_open_does_not_claim_it() {
         let process = |by| {
             Holder::Process(ProcessHolder {
                 pid: 1,
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn one_line_each() {
+    fn a_process_holder_prints_all_its_uses_on_one_line() {
         let holder = Holder::Process(ProcessHolder {
             pid: 42,
             comm: "sleep".into(),

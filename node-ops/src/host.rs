@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn meminfo() {
+    fn available_memory_is_parsed_from_meminfo_in_bytes() {
         let text = "MemTotal:  100 kB\nMemAvailable:      42 kB\nSwapTotal: 0 kB\n";
         assert_eq!(available(text), Some(42 * 1024));
         assert_eq!(available("MemTotal: 1 kB\n"), None);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_not_empty() {
+    fn kernel_release_boot_id_and_hostname_are_not_empty() {
         assert!(!kernel_release().unwrap().is_empty());
         assert_eq!(boot_id().unwrap().len(), 36);
         assert!(!hostname().unwrap().is_empty());

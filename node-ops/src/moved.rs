@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_move_and_others_stay() {
+    fn paths_below_the_moved_directory_are_rewritten_but_not_similar_ones() {
         for (text, expected) in [
             ("/a/b", "/new"),
             ("/a/b\n", "/new\n"),

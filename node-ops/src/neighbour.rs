@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_whole_reply_of_the_neighbour_counts() {
+    fn only_a_complete_arp_reply_from_the_neighbour_is_an_answer() {
         let (gateway, other) = (Ipv4Addr::new(10, 1, 0, 1), Ipv4Addr::new(10, 1, 0, 2));
         let mut frame = arp_request([2; 6], gateway, other);
         assert!(!is_answer(&frame, gateway.into()));

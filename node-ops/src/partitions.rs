@@ -717,7 +717,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names() {
+    fn a_partition_name_splits_into_disk_and_number() {
         let of = |name: &str| {
             split_name(Path::new(name)).map(|(disk, n)| (disk.display().to_string(), n))
         };
@@ -740,7 +740,7 @@ mod tests {
     }
 
     #[test]
-    fn layouts() {
+    fn a_new_partition_is_mib_aligned_and_unsuitable_disks_are_refused() {
         let mib = |n: u64| n << 20;
         let layout = Layout::of(mib(64) + 700_000, 512).unwrap();
         assert_eq!((layout.first, layout.sectors), (2048, 63 * 2048));
@@ -759,7 +759,7 @@ mod tests {
     }
 
     #[test]
-    fn rooms() {
+    fn a_partition_can_grow_up_to_the_next_partition_or_the_disks_end() {
         let mib = |n: u64| n << 20;
         let mut table = Table {
             sector: 512,
@@ -798,7 +798,7 @@ mod tests {
 
     /// The bytes according to the format, independent of our code.
     #[test]
-    fn table() {
+    fn a_new_mbr_has_the_bytes_that_the_format_defines() {
         let bytes = Layout::of(64 << 20, 512).unwrap().table([1, 2, 3, 4]);
         assert_eq!(bytes.len(), 512);
         assert_eq!(bytes[..440], [0; 440]);

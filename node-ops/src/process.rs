@@ -168,7 +168,7 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn a_process_ends() {
+    fn wait_returns_true_only_after_the_process_has_exited() {
         let mut child = Command::new("sleep").arg("1000").spawn().unwrap();
         let process = Process::open(child.id()).unwrap();
         assert!(!process.wait(Duration::from_millis(5)).unwrap());
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn no_cgroup_no_processes() {
+    fn a_missing_cgroup_has_no_processes_and_a_plain_directory_is_refused() {
         assert!(
             processes_in_cgroup(Path::new("/sys/fs/cgroup/none/such"))
                 .unwrap()

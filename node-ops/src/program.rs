@@ -354,7 +354,7 @@ mod tests {
     // Fault 49: the fence agent hangs with programs that it has started, prints without end or closes its output |
     //   scripts | all of them are killed at the deadline; the error contains its output
     #[test]
-    fn nothing_is_left_at_the_deadline() {
+    fn the_deadline_kills_the_program_and_all_its_descendants() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
         let script = format!(
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn its_output_is_given_whole() {
+    fn run_for_output_returns_all_of_a_large_stdout() {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", "head -c 300000 /dev/zero; echo no >&2; exit 3"]);
         let (ran, output) = run_for_output(&mut command, LONG).unwrap();
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_does_not_hold_up_the_deadline() {
+    fn endless_stderr_does_not_delay_the_deadline_and_only_its_end_is_kept() {
         let ran = sh("exec yes '\u{1b}[31mfailed' >&2", SHORT);
         assert!(matches!(ran.ended, Ended::TooLate { .. }), "{ran:?}");
         assert!(ran.said.starts_with("..."), "{ran:?}");
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn input_is_read_or_left() {
+    fn large_input_is_delivered_and_a_program_may_leave_it_unread() {
         let input = vec![b'x'; 300_000];
         let count = ["-c", "test $(wc -c) = 300000 || exit 3; echo all >&2"];
         let ran = run_with_input(Command::new("/bin/sh").args(count), &input, LONG).unwrap();
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn closed_descriptors_hide_nothing() {
+    fn a_program_that_closes_its_streams_is_still_killed_at_the_deadline() {
         let ran = sh("exec <&- >&- 2>&-; sleep 1000", SHORT);
         assert!(
             matches!(&ran.ended, Ended::TooLate { left } if left.is_empty()),
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_ends_is_not_waited_for_by_what_it_leaves() {
+    fn a_background_child_holding_stderr_does_not_delay_the_result() {
         let dir = tempfile::tempdir().unwrap();
         let pid = dir.path().join("pid");
         // The background process keeps standard error open.
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn names_with_brackets() {
+    fn a_proc_stat_line_with_parentheses_in_the_name_is_parsed() {
         let found = row(7, b"7 (a) b (c) S 1 2 3 0 -1").unwrap();
         assert_eq!((found.state, found.parent, found.session), ('S', 1, 3));
         assert!(row(7, b"7 (a").is_none());

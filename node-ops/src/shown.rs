@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_that_a_terminal_obeys() {
+    fn control_characters_and_invalid_utf8_are_escaped() {
         for (name, expected) in [
             (&b"web1"[..], "web1"),
             ("caf\u{e9} \u{1f980}".as_bytes(), "caf\u{e9} \u{1f980}"),

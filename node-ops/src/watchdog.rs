@@ -229,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nowayout_is_that_of_the_driver_behind_the_name() {
+    fn nowayout_is_read_from_the_driver_of_the_named_device() {
         let sysfs = tempfile::tempdir().unwrap();
         let set = |dir: &str, value: &str| {
             fs::create_dir_all(sysfs.path().join(dir)).unwrap();
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_watchdog_is_opened() {
+    fn opening_a_file_that_is_no_watchdog_fails_and_leaves_it_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         let error = Watchdog::open(&file).unwrap_err();

@@ -47,7 +47,7 @@ fn run_all(node: Node, tests: &[&str]) {
 // Fault 41: stale or second mount, bind mount in another namespace, open file, working directory, mapping, loop device,
 //   swap | each kept open on purpose | the holder by pid and what it holds, before anything stops
 #[test]
-fn mounts_and_holders() {
+fn mount_and_holder_tests_pass_on_a_node() {
     let Some(lab) = Lab::builder()
         .name("node-ops-mounts")
         .packages(["btrfs-progs", "busybox-static", "dmsetup"])
@@ -57,22 +57,22 @@ fn mounts_and_holders() {
         return;
     };
     let tests = [
-        "making_a_file_system",
-        "mounting",
-        "refused_mounts",
-        "same_uuid_on_two_devices",
-        "processes_keep_a_mount",
-        "mounts_keep_a_file_system",
-        "devices_and_swap_keep_a_file_system",
-        "a_device_is_held",
-        "a_disk_is_held",
-        "a_cgroup",
+        "mkfs_creates_btrfs_and_refuses_to_overwrite_unnamed_data",
+        "mount_is_idempotent_and_applies_subvolume_and_read_only_options",
+        "mount_refuses_bad_sources_and_targets_and_mounts_nothing",
+        "a_second_device_with_the_uuid_of_a_mounted_one_is_refused",
+        "a_busy_unmount_names_the_processes_that_use_the_mount",
+        "mounts_on_top_and_in_other_namespaces_are_reported_as_holders",
+        "a_busy_unmount_names_the_loop_device_or_swap_file",
+        "an_open_descriptor_or_loop_device_is_a_holder_of_the_device",
+        "a_device_mapper_target_and_its_mounts_are_holders_of_the_disk",
+        "processes_in_a_cgroup_and_its_children_are_listed",
     ];
     run_all(lab.node("node1"), &tests);
 }
 
 #[test]
-fn on_drbd() {
+fn the_drbd_device_test_passes_on_a_node() {
     let Some(lab) = Lab::builder()
         .name("node-ops-drbd")
         .packages(["drbd-utils", "btrfs-progs"])
@@ -82,11 +82,14 @@ fn on_drbd() {
     else {
         return;
     };
-    run_all(lab.node("node1"), &["a_drbd_device"]);
+    run_all(
+        lab.node("node1"),
+        &["a_drbd_device_mounts_only_as_primary_and_its_backing_disk_is_refused"],
+    );
 }
 
 #[test]
-fn module_loading() {
+fn module_tests_pass_and_an_unfed_watchdog_resets_the_node() {
     let Some(lab) = Lab::builder()
         .name("node-ops-modules")
         .node("node1", |n| n)
@@ -97,20 +100,21 @@ fn module_loading() {
     run_all(
         lab.node("node1"),
         &[
-            "loading_drbd",
-            "no_such_module",
-            "without_an_index",
-            "a_watchdog",
+            "the_drbd_module_loads_once_with_its_parameters",
+            "loading_an_unknown_module_fails_and_names_the_index",
+            "a_module_loads_with_its_dependencies_without_modules_dep",
+            "a_watchdog_opens_exclusively_and_does_not_fire_once_disarmed",
         ],
     );
     // The program that fed it is gone.
     let node = lab.node("node1");
-    node.run_test("a_watchdog_is_left_alone").unwrap();
+    node.run_test("arms_the_watchdog_and_exits_without_disarming_it")
+        .unwrap();
     until("the node is reset", || !node.is_running());
 }
 
 #[test]
-fn links_and_arp() {
+fn a_client_reaches_a_bridged_container_and_follows_gratuitous_arp() {
     let Some(lab) = Lab::builder()
         .name("node-ops-links")
         .node("node1", |n| n)
@@ -123,18 +127,26 @@ fn links_and_arp() {
         return;
     };
     let (node, client) = (lab.node("node1"), lab.node("client"));
-    node.run_test("making_links").unwrap();
+    node.run_test("bridges_veths_and_addresses_are_created_idempotently")
+        .unwrap();
     let script = "echo $$ > /run/container.pid; exec sleep 100000";
     let _container = node
         .spawn(["unshare", "--net", "sh", "-c", script])
         .unwrap();
-    node.run_test("a_container_on_a_bridge").unwrap();
-    client.run_test("the_container_answers").unwrap();
-    node.run_test("announcing_from_the_bridge").unwrap();
-    client.run_test("the_client_believes_the_bridge").unwrap();
-    node.run_test("announcing_from_the_container").unwrap();
+    node.run_test("a_veth_connects_another_network_namespace_to_the_bridge")
+        .unwrap();
     client
-        .run_test("the_client_believes_the_container")
+        .run_test("the_client_resolves_the_containers_mac_by_arp")
+        .unwrap();
+    node.run_test("gratuitous_arp_is_sent_from_a_bridge_unless_it_is_down")
+        .unwrap();
+    client
+        .run_test("the_client_learns_the_mac_announced_from_the_bridge")
+        .unwrap();
+    node.run_test("gratuitous_arp_is_sent_from_the_containers_namespace")
+        .unwrap();
+    client
+        .run_test("the_client_learns_the_mac_announced_from_the_container")
         .unwrap();
 }
 
@@ -230,7 +242,7 @@ fn wipe(device: &str) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn making_a_file_system() {
+fn mkfs_creates_btrfs_and_refuses_to_overwrite_unnamed_data() {
     let (device, second) = (Path::new(DEVICE), Path::new(SECOND));
     assert_eq!(find_btrfs(device).unwrap(), None);
     let made = mkfs_btrfs(device, "store one", Overwrite::Nothing, DEADLINE).unwrap();
@@ -279,7 +291,7 @@ fn making_a_file_system() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn mounting() {
+fn mount_is_idempotent_and_applies_subvolume_and_read_only_options() {
     wipe(DEVICE);
     let device = Path::new(DEVICE);
     let made = mkfs_btrfs(device, "", Overwrite::Nothing, DEADLINE).unwrap();
@@ -387,7 +399,7 @@ fn mounting() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn refused_mounts() {
+fn mount_refuses_bad_sources_and_targets_and_mounts_nothing() {
     wipe(DEVICE);
     wipe(SECOND);
     let (device, second) = (Path::new(DEVICE), Path::new(SECOND));
@@ -505,7 +517,7 @@ fn refused_mounts() {
 /// The situation with DRBD and internal metadata: the disk below has the same UUID as the device above.
 #[test]
 #[ignore = "runs inside a node"]
-fn same_uuid_on_two_devices() {
+fn a_second_device_with_the_uuid_of_a_mounted_one_is_refused() {
     wipe(DEVICE);
     let (device, second) = (Path::new(DEVICE), Path::new(SECOND));
     let made = mkfs_btrfs(device, "", Overwrite::Nothing, DEADLINE).unwrap();
@@ -548,7 +560,7 @@ resource r0 {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn a_drbd_device() {
+fn a_drbd_device_mounts_only_as_primary_and_its_backing_disk_is_refused() {
     modules::load("drbd", &[("usermode_helper", "/bin/true")])
         .unwrap()
         .done()
@@ -622,7 +634,7 @@ fn process_holder(holders: &[Holder], pid: u32) -> &ProcessHolder {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn processes_keep_a_mount() {
+fn a_busy_unmount_names_the_processes_that_use_the_mount() {
     let store = Store::new("processes");
     let path = &store.0;
     run(Command::new("btrfs")
@@ -765,7 +777,7 @@ fn mount_holders(holders: &[Holder]) -> Vec<(Relation, &Path, bool)> {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn mounts_keep_a_file_system() {
+fn mounts_on_top_and_in_other_namespaces_are_reported_as_holders() {
     let store = Store::new("mounts");
     let path = &store.0;
     run(Command::new("btrfs")
@@ -905,7 +917,7 @@ fn mounts_keep_a_file_system() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn devices_and_swap_keep_a_file_system() {
+fn a_busy_unmount_names_the_loop_device_or_swap_file() {
     let store = Store::new("devices");
     let path = &store.0;
     modules::load("loop", &[]).unwrap().done().unwrap();
@@ -948,7 +960,7 @@ fn devices_and_swap_keep_a_file_system() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn a_disk_is_held() {
+fn a_device_mapper_target_and_its_mounts_are_holders_of_the_disk() {
     let disk = Path::new(SECOND);
     assert_eq!(holders::of_disk(disk).unwrap(), []);
     modules::load("dm-mod", &[]).unwrap().done().unwrap();
@@ -981,7 +993,7 @@ fn a_disk_is_held() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn a_device_is_held() {
+fn an_open_descriptor_or_loop_device_is_a_holder_of_the_device() {
     let device = Path::new(SECOND);
     assert_eq!(holders::of_device(device).unwrap(), []);
     let reader = Background::shell("exec 5</dev/ubdb; echo; exec sleep 100000");
@@ -1011,7 +1023,7 @@ fn a_device_is_held() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn a_cgroup() {
+fn processes_in_a_cgroup_and_its_children_are_listed() {
     let group = Path::new("/sys/fs/cgroup/test-group");
     fs::create_dir_all(group.join("inner")).unwrap();
     assert_eq!(process::processes_in_cgroup(group).unwrap(), []);
@@ -1043,7 +1055,7 @@ fn a_cgroup() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn loading_drbd() {
+fn the_drbd_module_loads_once_with_its_parameters() {
     assert!(!modules::is_loaded("drbd").unwrap());
     let error = modules::parameter("drbd", "usermode_helper").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NotFound);
@@ -1119,7 +1131,7 @@ fn loading_drbd() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn no_such_module() {
+fn loading_an_unknown_module_fails_and_names_the_index() {
     let error = modules::load("no_such-module", &[]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ModuleNotFound);
     let release = host::kernel_release().unwrap();
@@ -1138,7 +1150,7 @@ fn no_such_module() {
     let exe = std::env::current_exe().unwrap();
     let arguments = [
         "--exact",
-        "loading_as_nobody",
+        "loading_a_module_as_an_unprivileged_user_is_refused",
         "--include-ignored",
         "--nocapture",
     ];
@@ -1157,7 +1169,7 @@ fn no_such_module() {
 
 #[test]
 #[ignore = "runs inside a node, as nobody"]
-fn loading_as_nobody() {
+fn loading_a_module_as_an_unprivileged_user_is_refused() {
     let error = modules::load("nlmon", &[]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Permission, "{error}");
     assert!(error.to_string().contains("nlmon"), "{error}");
@@ -1165,7 +1177,7 @@ fn loading_as_nobody() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn without_an_index() {
+fn a_module_loads_with_its_dependencies_without_modules_dep() {
     let release = host::kernel_release().unwrap();
     let real = Path::new("/lib/modules").join(&release);
     let copy = Path::new("/run/modules")
@@ -1212,7 +1224,7 @@ const OTHER_MAC: MacAddress = MacAddress::new([0x00, 0x16, 0x3e, 0, 0, 0x99]);
 
 #[test]
 #[ignore = "runs inside a node"]
-fn making_links() {
+fn bridges_veths_and_addresses_are_created_idempotently() {
     modules::load("bridge", &[]).unwrap().done().unwrap();
     modules::load("veth", &[]).unwrap().done().unwrap();
     let done = Outcome::Done;
@@ -1312,7 +1324,7 @@ fn container() -> u32 {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn a_container_on_a_bridge() {
+fn a_veth_connects_another_network_namespace_to_the_bridge() {
     let pid = container();
     links::create_bridge("br0").unwrap().done().unwrap();
     links::add_port("br0", "vec0").unwrap().done().unwrap();
@@ -1354,7 +1366,7 @@ fn neighbour() -> Option<String> {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn the_container_answers() {
+fn the_client_resolves_the_containers_mac_by_arp() {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     until("the container's MAC is known", || {
         // Refused by the container, or not answered yet.
@@ -1365,7 +1377,7 @@ fn the_container_answers() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn announcing_from_the_bridge() {
+fn gratuitous_arp_is_sent_from_a_bridge_unless_it_is_down() {
     arp::announce("br0", CONTAINER, OTHER_MAC, 3).unwrap();
     links::create_bridge("br9").unwrap().done().unwrap();
     let error = arp::announce("br9", CONTAINER, OTHER_MAC, 1).unwrap_err();
@@ -1376,7 +1388,7 @@ fn announcing_from_the_bridge() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn the_client_believes_the_bridge() {
+fn the_client_learns_the_mac_announced_from_the_bridge() {
     until("the announcement is heard", || {
         neighbour() == Some(OTHER_MAC.to_string())
     });
@@ -1384,7 +1396,7 @@ fn the_client_believes_the_bridge() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn announcing_from_the_container() {
+fn gratuitous_arp_is_sent_from_the_containers_namespace() {
     let announce = || arp::announce("eth0", CONTAINER, CONTAINER_MAC, 3);
     netns::in_network_namespace_of(container(), announce)
         .unwrap()
@@ -1393,7 +1405,7 @@ fn announcing_from_the_container() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn the_client_believes_the_container() {
+fn the_client_learns_the_mac_announced_from_the_container() {
     until("the announcement is heard", || {
         neighbour() == Some(CONTAINER_MAC.to_string())
     });
@@ -1419,7 +1431,7 @@ fn softdog() -> PathBuf {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn a_watchdog() {
+fn a_watchdog_opens_exclusively_and_does_not_fire_once_disarmed() {
     use node_ops::watchdog::{self, Watchdog};
     let device = softdog();
     assert!(watchdog::holders().is_empty());
@@ -1446,7 +1458,7 @@ fn a_watchdog() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn a_watchdog_is_left_alone() {
+fn arms_the_watchdog_and_exits_without_disarming_it() {
     let mut dog = node_ops::watchdog::Watchdog::open(&softdog()).unwrap();
     dog.set_timeout(Duration::from_secs(5)).unwrap();
 }

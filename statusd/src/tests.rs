@@ -103,7 +103,7 @@ const ALERTS: [(&str, &[&str]); 39] = [
     ("maintenance", &["LongMaintenance"]),
 ];
 
-/// The same for the metrics of real nodes, from `deep_metrics_of_faults` in tools/tests/switch.rs.
+/// The same for the metrics of real nodes, from `deep_metrics_reflect_each_injected_fault` in tools/tests/switch.rs.
 const RECORDED: [(&str, &[&str]); 10] = [
     ("well", &[]),
     ("container-frozen", &["ContainerDown", "NobodyServes"]),
@@ -250,7 +250,7 @@ fn each_state_fires_its_alerts() {
 }
 
 #[test]
-fn metrics_are_as_prometheus_wants_them() {
+fn metrics_pass_promtool_check() {
     // All stores in one snapshot: promtool is slow to start.
     let mut all = state("calm");
     all.stores = states().into_iter().flat_map(|(_, p)| p.stores).collect();
@@ -373,7 +373,7 @@ fn changed_metrics(snapshot: &Snapshot) -> String {
 }
 
 #[test]
-fn every_fault_has_a_symptom() {
+fn manual_lists_how_each_documented_fault_is_reported() {
     let page = include_str!("../../docs/internals/faults.md");
     let lines = page
         .lines()
@@ -406,7 +406,7 @@ fn every_fault_has_a_symptom() {
 }
 
 #[test]
-fn every_faulty_state_is_reported() {
+fn alerts_and_notifications_of_each_faulty_state_match_the_manual() {
     let mut table =
         String::from("| fault | exit status | alerts | notification |\n|---|---|---|---|\n");
     let mut wording = String::new();
@@ -488,7 +488,7 @@ fn the_usage_of_a_container_is_in_the_metrics() {
 
 /// All metrics that any state has, and all alerts.
 #[test]
-fn the_reference_of_metrics() {
+fn metrics_reference_lists_all_metrics_and_alerts() {
     let mut all: BTreeMap<String, (String, String, BTreeSet<String>)> = BTreeMap::new();
     for snapshot in states()
         .into_iter()
@@ -557,7 +557,7 @@ fn the_reference_of_metrics() {
 }
 
 #[test]
-fn what_lasts_is_reported_once() {
+fn lasting_state_is_notified_once_and_a_brief_one_is_not() {
     let states: BTreeMap<_, _> = states().into_iter().collect();
     let (well, nobody, split) = (
         &states["well"],
@@ -635,7 +635,7 @@ fn a_standby_reports_no_unknown_state_while_etcd_shows_the_peer_as_active() {
 }
 
 #[test]
-fn a_node_that_catches_up_after_its_boot_reports_only_what_lasts() {
+fn missing_standby_after_boot_is_notified_only_if_it_lasts() {
     let (well, alone) = (state("well"), state("serves-alone"));
     assert_eq!(events(&reported(&[(&alone, 30), (&well, 100)])), [""; 0]);
     let lasting = reported(&[(&alone, 70), (&well, 10)]);
@@ -643,7 +643,7 @@ fn a_node_that_catches_up_after_its_boot_reports_only_what_lasts() {
 }
 
 #[test]
-fn a_node_whose_drbd_is_not_up_yet_after_its_boot_reports_only_what_lasts() {
+fn drbd_down_after_boot_is_notified_only_if_it_lasts() {
     let (well, mut down) = (state("well"), state("owner-lost"));
     down.stores[0].facts.as_mut().unwrap().drbd = None;
     assert_eq!(events(&reported(&[(&down, 30), (&well, 100)])), [""; 0]);
@@ -721,7 +721,7 @@ fn a_healthy_store_whose_active_node_becomes_known_is_not_reported() {
 }
 
 #[test]
-fn a_takeover_is_a_move() {
+fn takeover_is_notified_as_moved_with_both_node_names() {
     let mut taken = state("serves-alone");
     let nodes = &mut taken.stores[0].overview.nodes;
     let (one, two) = (nodes["node1"].clone(), nodes["node2"].clone());
@@ -810,7 +810,7 @@ fn each_restart_with_a_reason_is_reported() {
 }
 
 #[test]
-fn ready_needs_the_engine() {
+fn readyz_returns_503_if_the_agent_is_dead_or_unable_to_fail_over() {
     for (name, status) in [("calm", 200), ("agent-dead", 503), ("agent-not-able", 503)] {
         let server = Server::new(
             tokio::sync::watch::channel(feed(&state(name))).1,
@@ -822,7 +822,7 @@ fn ready_needs_the_engine() {
 }
 
 #[test]
-fn the_dashboard_asks_for_what_there_is() {
+fn dashboard_queries_are_valid_and_use_only_exported_metrics() {
     let all: String = states()
         .iter()
         .map(|(_, p)| metrics(&feed(p), false))
@@ -852,7 +852,7 @@ fn the_dashboard_asks_for_what_there_is() {
 }
 
 #[test]
-fn a_second_fault_is_reported_and_a_counter_is_not() {
+fn second_fault_is_notified_but_a_changed_progress_figure_is_not() {
     let one = state("container-down");
     let [two, later] = [900, 80].map(|kib| {
         let mut snapshot = one.clone();
@@ -870,7 +870,7 @@ fn a_second_fault_is_reported_and_a_counter_is_not() {
 }
 
 #[test]
-fn what_comes_and_goes_is_no_flood() {
+fn flapping_state_causes_a_bounded_number_of_notifications() {
     let well = state("well");
     for (fault, wanted) in [
         ("hangs", vec!["no-news", "news-again"]),
@@ -885,7 +885,7 @@ fn what_comes_and_goes_is_no_flood() {
 }
 
 #[test]
-fn no_secret_of_an_address_is_logged() {
+fn secrets_in_a_webhook_url_appear_in_no_name_or_error() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("notify.toml");
     for line in [
@@ -903,7 +903,7 @@ fn no_secret_of_an_address_is_logged() {
 }
 
 #[test]
-fn an_old_snapshot_is_not_passed_off_as_new() {
+fn stale_snapshot_gives_up_0_in_metrics_and_503_in_the_api() {
     let mut old = feed(&state("calm"));
     old.updated_at = Instant::now().checked_sub(Duration::from_secs(16));
     let text = metrics(&old, false);
@@ -922,7 +922,7 @@ fn an_old_snapshot_is_not_passed_off_as_new() {
 }
 
 #[test]
-fn the_target_in_the_book_is_answered() {
+fn scrape_target_from_the_manual_gets_200() {
     let page = include_str!("../../docs/operations/monitoring.md");
     let between = |begin, end| page.split_once(begin).unwrap().1.split(end).next().unwrap();
     let cli: crate::Cli = clap::Parser::parse_from(between("ExecStart=/", '\n').split(' '));
@@ -936,7 +936,7 @@ fn the_target_in_the_book_is_answered() {
 }
 
 #[test]
-fn receivers_get_the_notification() {
+fn receiver_program_gets_the_notification_in_arguments_and_on_stdin() {
     let states: BTreeMap<_, _> = states().into_iter().collect();
     let notification = notifications(&states["split-brain"]).remove(0);
     let dir = tempfile::tempdir().unwrap();
@@ -969,7 +969,7 @@ fn receivers_get_the_notification() {
 }
 
 #[test]
-fn a_wrong_file_of_receivers_is_named() {
+fn invalid_notify_toml_is_refused_with_the_reason() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("notify.toml");
     assert!(
@@ -1038,7 +1038,7 @@ fn a_wrong_file_of_receivers_is_named() {
 }
 
 #[test]
-fn pages_say_what_is_wrong_and_escape_it() {
+fn page_shows_every_store_and_escapes_html_in_findings() {
     for (name, mut snapshot) in states() {
         if let Some(store) = snapshot.stores.first_mut() {
             store

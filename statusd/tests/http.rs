@@ -121,7 +121,7 @@ fn event(stream: &mut BufReader<TcpStream>) -> (String, String, String) {
 }
 
 #[test]
-fn all_that_is_asked() {
+fn http_endpoints_answer_according_to_the_state_of_the_feed() {
     let daemon = Daemon::start();
     // It runs, and knows nothing.
     assert_eq!(daemon.get("/livez").status, 200);
@@ -206,7 +206,7 @@ fn all_that_is_asked() {
 }
 
 #[test]
-fn changes_are_streamed() {
+fn event_stream_sends_a_snapshot_and_then_only_changes() {
     let daemon = Daemon::start();
     let (mut feed, _) = daemon.feed.accept().unwrap();
     tell(&mut feed, "well");
@@ -273,7 +273,7 @@ fn idle_connections_and_huge_requests_block_no_health_check() {
 }
 
 #[test]
-fn scrapes_leave_nothing_behind() {
+fn repeated_scrapes_leak_neither_descriptors_nor_memory() {
     let daemon = Daemon::start();
     let (mut feed, _) = daemon.feed.accept().unwrap();
     tell(&mut feed, "many");
@@ -303,7 +303,7 @@ fn scrapes_leave_nothing_behind() {
 /// Prints how long a scrape takes. `STATUSD` may name an optimised build of the program.
 #[test]
 #[ignore = "deep: a measurement"]
-fn deep_a_scrape_of_a_hundred_stores() {
+fn deep_scrape_of_a_hundred_stores_has_metrics_for_each_store() {
     let mut all = states::state("calm");
     all.stores = vec![all.stores[0].clone(); 100];
     for (n, store) in all.stores.iter_mut().enumerate() {
@@ -439,7 +439,7 @@ fn is_root() -> bool {
 
 #[test]
 #[ignore = "deep: a real browser"]
-fn deep_a_browser_shows_each_state() {
+fn deep_browser_shows_each_state_without_a_reload() {
     let mut daemon = Daemon::start();
     let (mut feed, _) = daemon.feed.accept().unwrap();
     tell(&mut feed, "well");

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_names_of_a_cluster() {
+    fn completion_offers_resources_containers_nodes_and_snapshots() {
         let dir = tempfile::tempdir().unwrap();
         let store = dir.path().display();
         let text = format!(
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_the_word_that_is_typed() {
+    fn completion_proposes_commands_options_and_values_for_the_typed_prefix() {
         let names = |id: &str| match id {
             "resource" => vec!["r0".into(), "r1".into()],
             "to" => vec!["node2".into()],

@@ -80,7 +80,7 @@ fn as_next_version(packages: &str) -> tempfile::TempDir {
 /// and all is removed. Only the move and the loss stop a container.
 #[test]
 #[ignore = "needs what `./package` makes; `./package --test` runs it"]
-fn packages_on_nodes_that_serve() {
+fn packages_install_adopt_and_upgrade_without_restarting_containers() {
     let needs = [&testkit::SSH[..], &["drbd-utils", "etcd-server"]].concat();
     let disks = ["160M".into()];
     let conf = testkit::fenced();

@@ -110,7 +110,7 @@ fn assert_active_without_loss(cluster: &Cluster, node: &str, acknowledged: Ackno
 /// Inside a node: listens where systemd would, from the start of an agent to its end.
 #[test]
 #[ignore = "runs inside a node"]
-fn systemd_is_told() {
+fn inner_agent_sends_ready_watchdog_status_and_stopping_to_systemd() {
     use nix::sys::signal::{Signal, kill};
     let path = "/run/notify.sock";
     let socket = std::os::unix::net::UnixDatagram::bind(path).unwrap();
@@ -138,7 +138,7 @@ fn systemd_is_told() {
 }
 
 #[test]
-fn automatic_failover_scenarios() {
+fn agents_keep_the_service_through_crashes_power_loss_and_isolation() {
     let boot = || boot("agent", &on_device(&placement("lease = \"20s\"")));
     testkit::scenario::run(
         boot,
@@ -184,7 +184,10 @@ fn ensure_protected(cluster: &Cluster) {
 fn the_agent_notifies_systemd(cluster: &Cluster) {
     let (_, standby) = roles(cluster);
     cluster.end_agent(standby);
-    cluster.node(standby).run_test("systemd_is_told").unwrap();
+    cluster
+        .node(standby)
+        .run_test("inner_agent_sends_ready_watchdog_status_and_stopping_to_systemd")
+        .unwrap();
 }
 
 fn manual_commands_and_a_second_agent_are_refused(cluster: &Cluster) {
@@ -421,7 +424,7 @@ fn assert_takeover_refused(cluster: &Cluster, case: &str, code: &str) {
 // Fault 8
 #[test]
 #[ignore = "each way around the record"]
-fn deep_a_takeover_by_hand_knows_what_the_record_said() {
+fn deep_manual_takeover_of_a_node_that_etcd_marked_outdated_needs_consent() {
     let Some(cluster) = &boot("agent-by-hand", &placement("")) else {
         return;
     };
@@ -554,7 +557,7 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
 /// The record is deleted while the owner does not look, cannot be reached when DRBD asks, and is replaced by an old one.
 #[test]
 #[ignore = "takes minutes"]
-fn deep_bad_days_of_etcd() {
+fn deep_deleted_unreachable_or_restored_etcd_record_loses_no_write() {
     let Some(cluster) = &boot("agent-etcd", &placement("lease = \"60s\"")) else {
         return;
     };
@@ -642,7 +645,7 @@ fn deep_bad_days_of_etcd() {
 /// A resource that is set up wrongly, an end of the agent during slow work, a lost etcd, and a start that fails.
 #[test]
 #[ignore = "takes minutes"]
-fn deep_bad_days_of_a_node() {
+fn deep_agent_recovers_from_its_own_restart_lost_etcd_and_a_failed_start() {
     let more = "lease = \"20s\"\nengine_lost = \"stop\"\nprobe_every = \"1s\"\nfailed_probes = 2";
     let good = placement(more).replace("stop_deadline", "start_deadline = \"40s\"\nstop_deadline");
     let begin = good.find("[[resource]]").unwrap();
@@ -708,7 +711,7 @@ fn certificates() -> [String; 3] {
 // Fault 62
 #[test]
 #[ignore = "takes minutes"]
-fn deep_an_etcd_that_lets_nobody_in() {
+fn deep_etcd_that_denies_access_or_is_full_is_reported_by_the_agent() {
     const ETCD: &str = "https://10.0.254.3:2379";
     const PLAIN: &str = "http://10.0.254.3:2381";
     let more = "single_witness = true\nca = '/run/ca'\ncertificate = '/run/certificate'\nkey = '/run/key'\n\
@@ -821,7 +824,7 @@ fn deep_an_etcd_that_lets_nobody_in() {
 /// DRBD's handler is killed while it asks; a start fails, and so does the stop after it.
 #[test]
 #[ignore = "takes minutes"]
-fn deep_a_killed_handler_and_a_failed_stop() {
+fn deep_agent_recovers_from_a_killed_fence_handler_and_a_failed_stop() {
     let placement = placement("lease = \"60s\"").replace("demote =", "unmount = \"5s\"\ndemote =");
     let Some(cluster) = &boot("agent-handler", &placement) else {
         return;
@@ -883,7 +886,7 @@ fn deep_a_killed_handler_and_a_failed_stop() {
 // Fault 63
 #[test]
 #[ignore = "takes minutes"]
-fn deep_the_end_of_a_resync_is_not_heard() {
+fn deep_standby_with_an_unconfirmed_resync_does_not_take_over() {
     let Some(cluster) = &boot("agent-unheard", &placement("lease = \"20s\"")) else {
         return;
     };
@@ -920,7 +923,7 @@ fn deep_the_end_of_a_resync_is_not_heard() {
 /// Three copies: the nodes take over in the order of the placement, and never one that has missed writes.
 #[test]
 #[ignore = "needs DRBD 9"]
-fn drbd9_deep_three_copies() {
+fn drbd9_deep_three_copies_fail_over_in_order_and_never_to_a_stale_node() {
     let (mut hosts, mut nodes) = (String::new(), String::new());
     for (id, (name, address)) in MEMBERS.iter().enumerate() {
         hosts += &format!("on {name} {{ node-id {id}; address {address}:7788; }}\n");
@@ -1116,7 +1119,7 @@ fn is_chosen(place: usize, point: &str) -> bool {
 // Fault 7
 #[test]
 #[ignore = "one move for each point"]
-fn deep_an_agent_is_killed_at_every_point_of_a_move() {
+fn deep_an_agent_is_killed_at_every_point_of_a_move_and_no_write_is_lost() {
     let Some(cluster) = &boot("agent-killed", &placement("")) else {
         return;
     };
@@ -1163,7 +1166,7 @@ fn deep_an_agent_is_killed_at_every_point_of_a_move() {
 // Fault 7
 #[test]
 #[ignore = "one lost node for each point"]
-fn deep_an_agent_is_killed_at_every_point_of_a_takeover() {
+fn deep_an_agent_is_killed_at_every_point_of_a_takeover_and_no_write_is_lost() {
     let Some(cluster) = &boot("agent-takes", &placement("lease = \"16s\"\ntakeovers = 0")) else {
         return;
     };

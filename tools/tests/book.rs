@@ -76,7 +76,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_link_leads_somewhere() {
+fn every_relative_link_and_anchor_in_the_docs_resolves() {
     let mut wrong = Vec::new();
     let mut seen = 0;
     for page in pages() {
@@ -151,7 +151,7 @@ fn every_fault_has_a_test() {
 }
 
 #[test]
-fn the_codes() {
+fn codes_reference_matches_the_finding_codes() {
     let mut table = String::from("| code | meaning |\n|---|---|\n");
     for code in Code::ALL {
         let _ = writeln!(
@@ -164,7 +164,7 @@ fn the_codes() {
 }
 
 #[test]
-fn the_exit_statuses() {
+fn exit_status_reference_lists_exactly_the_defined_statuses() {
     let page = read(&root().join("docs/reference/exit-statuses.md"));
     let code = include_str!("../../ha-failover/src/base/exit.rs").lines();
     let statuses = code.filter_map(|line| line.strip_prefix("pub const ")?.split_once(": u8 = "));
@@ -194,7 +194,7 @@ fn keys(table: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_placement_file() {
+fn placement_reference_shows_the_example_and_every_key() {
     generated(
         "reference/placement.md",
         "placement",

@@ -144,7 +144,7 @@ fn shut_down(cluster: &Cluster, node: &str) -> String {
 }
 
 #[test]
-fn both_nodes_reboot_beside_the_units_of_debian() {
+fn service_returns_after_both_nodes_reboot_with_debian_units_installed() {
     let packages = ["drbd-utils", "lxcfs"];
     let Some(cluster) = &nodes("reboot", &testkit::fenced(), &packages) else {
         return;

@@ -7,12 +7,12 @@ use testkit::Cluster;
 /// Inside a node: a complete online verify.
 #[test]
 #[ignore = "runs inside a node"]
-fn verify() {
+fn inner_run_an_online_verify() {
     testkit::verify(None);
 }
 
 #[test]
-fn found_to_differ_by_a_verify() {
+fn differences_found_by_verify_block_a_switchover_until_a_resync() {
     let conf = testkit::fenced().replace("net {", "net { verify-alg sha1;");
     let Some(cluster) = Cluster::boot_with("failover-differ", &conf, testkit::PLACEMENT) else {
         return;
@@ -23,7 +23,10 @@ fn found_to_differ_by_a_verify() {
     // A node that already waits to take over does not continue.
     let mut armed = cluster.spawn("node2", &["handover", "r0"]);
     armed.until("await-peer-secondary");
-    cluster.node("node1").run_test("verify").unwrap();
+    cluster
+        .node("node1")
+        .run_test("inner_run_an_online_verify")
+        .unwrap();
     let armed = armed.wait();
     assert_ne!(armed.status, Some(0), "{armed:#?}");
     assert!(format!("{armed:?}").contains("128 KiB"), "{armed:#?}");

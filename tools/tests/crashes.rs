@@ -265,7 +265,7 @@ fn takeovers(name: &str, at: &[String]) {
 
 /// In a takeover: with the marker set, promoted but not recorded, between the two records of ownership.
 #[test]
-fn a_takeover_that_is_killed() {
+fn rerun_completes_a_killed_takeover() {
     let at = [
         "in:promote-fenced:marked",
         "in:promote-fenced:promoted",
@@ -276,7 +276,7 @@ fn a_takeover_that_is_killed() {
 
 #[test]
 #[ignore = "deep"]
-fn deep_a_takeover_that_is_killed_everywhere() {
+fn deep_rerun_completes_a_takeover_killed_at_every_point() {
     let forced = ["promote-unfenced", "declare-data-current"];
     let steps = TAKEOVER.iter().chain(&forced);
     let at: Vec<String> = steps.flat_map(|step| points(step)).collect();
@@ -339,13 +339,13 @@ fn around_a_loss(name: &str, all: bool) {
 }
 
 #[test]
-fn commands_around_a_loss_that_are_killed() {
+fn rerun_completes_a_killed_down_up_or_attested_takeover() {
     around_a_loss("failover-crash-loss", false);
 }
 
 #[test]
 #[ignore = "deep"]
-fn deep_commands_around_a_loss_that_are_killed_everywhere() {
+fn deep_rerun_completes_down_up_or_attested_takeover_killed_at_every_point() {
     around_a_loss("failover-crash-losses", true);
 }
 
@@ -419,7 +419,7 @@ fn day_zero(name: &str, prepare: &[String], initialize: &[String], wipe: &[Strin
 }
 
 #[test]
-fn day_zero_that_is_killed() {
+fn rerun_completes_a_killed_prepare_initialize_or_wipe() {
     let at = [
         "in:initialize-from-here:promoted",
         "in:make-filesystem:made",
@@ -434,7 +434,7 @@ fn day_zero_that_is_killed() {
 
 #[test]
 #[ignore = "deep"]
-fn deep_day_zero_that_is_killed_everywhere() {
+fn deep_rerun_completes_prepare_initialize_or_wipe_killed_at_every_point() {
     let prepare = [
         "load-module",
         "create-metadata",
@@ -585,13 +585,13 @@ fn on_one_node(name: &str, all: bool) {
 }
 
 #[test]
-fn commands_of_one_node_that_are_killed() {
+fn rerun_completes_a_killed_snapshot_stop_start_or_adopt() {
     on_one_node("failover-crash-one", false);
 }
 
 #[test]
 #[ignore = "deep"]
-fn deep_commands_of_one_node_that_are_killed_everywhere() {
+fn deep_rerun_completes_snapshot_stop_start_or_adopt_killed_at_every_point() {
     on_one_node("failover-crash-ones", true);
 }
 
@@ -678,13 +678,13 @@ fn split_brains(name: &str, at: &[String]) {
 }
 
 #[test]
-fn the_end_of_a_split_brain_that_is_killed() {
+fn rerun_completes_a_killed_split_brain_resolution() {
     split_brains("failover-crash-split", &["in:keep-aside:sent".to_owned()]);
 }
 
 #[test]
 #[ignore = "deep"]
-fn deep_the_end_of_a_split_brain_that_is_killed_everywhere() {
+fn deep_rerun_completes_a_split_brain_resolution_killed_at_every_point() {
     let steps = [
         "stop-container",
         "unmount",
@@ -700,7 +700,7 @@ fn deep_the_end_of_a_split_brain_that_is_killed_everywhere() {
 
 /// The power is lost as soon as a node's first state directory is created: each level of it must be on disk.
 #[test]
-fn a_power_cut_right_after_the_first_use() {
+fn new_state_directory_survives_an_immediate_power_cut() {
     let lab = Lab::builder()
         .name("failover-first-use")
         .packages(["btrfs-progs", "busybox-static"])
@@ -714,7 +714,7 @@ fn a_power_cut_right_after_the_first_use() {
     };
     let mount = "/bin/busybox mkdir /disk && /bin/busybox mount -t btrfs /dev/ubda /disk";
     sh(&format!("mkfs.btrfs -q /dev/ubda && {mount}"));
-    node.run_test("first_use").unwrap();
+    node.run_test("inner_create_the_state_directory").unwrap();
     node.kill().unwrap();
     node.boot().unwrap();
     sh(mount);
@@ -723,6 +723,6 @@ fn a_power_cut_right_after_the_first_use() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn first_use() {
+fn inner_create_the_state_directory() {
     StateDir::open(Path::new("/disk/lib/ha-failover"), "r0").unwrap();
 }

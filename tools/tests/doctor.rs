@@ -209,7 +209,7 @@ fn placed(findings: &[Value], dir: &Path) {
 }
 
 #[test]
-fn the_clean_twin_has_nothing() {
+fn clean_setup_has_no_findings() {
     let (status, findings, _dir) = Setup::clean().run();
     assert!(findings.is_empty(), "{findings:#?}");
     assert_eq!(status, 0);
@@ -242,7 +242,7 @@ fn only_an_lxc_unit_that_needs_action_is_reported() {
 }
 
 #[test]
-fn become_primary_on_is_printed_once() {
+fn become_primary_on_is_reported_as_a_single_error() {
     let setup = Setup::clean().with(
         "drbd.conf",
         "startup {",
@@ -337,7 +337,7 @@ fn defects() -> Vec<(&'static str, Setup, &'static str, u64)> {
 }
 
 #[test]
-fn each_defect_is_found_where_it_is() {
+fn each_defect_is_reported_with_its_file_and_line() {
     for (code, setup, file, line) in defects() {
         let (status, findings, dir) = setup.run();
         placed(&findings, dir.path());
@@ -357,7 +357,7 @@ fn each_defect_is_found_where_it_is() {
 }
 
 #[test]
-fn each_defect_is_corrected_or_left() {
+fn fix_corrects_each_defect_except_those_that_need_an_operator() {
     // What an operator must decide or do.
     let left = [
         "missing-device",
@@ -461,7 +461,7 @@ node2: lxc-start -n mysql -d
 }
 
 #[test]
-fn every_defect_of_the_seed_is_found() {
+fn every_defect_of_the_seed_setup_is_reported_without_secrets() {
     let (status, findings, dir) = seed().run();
     placed(&findings, dir.path());
     let found = codes(&findings);
@@ -502,7 +502,7 @@ fn every_defect_of_the_seed_is_found() {
 const SEED_FILES: [&str; 2] = ["etc/drbd.conf", "etc/drbd.d/global_common.conf"];
 
 #[test]
-fn the_seed_is_corrected_and_comes_up() {
+fn fixed_seed_setup_comes_up_on_real_drbd() {
     let (status, findings, fixed, dir) = seed().fix();
     let (_, left, _, for_9) = seed().fix_for("9");
     assert_eq!(left.len(), findings.len(), "{left:#?}");
@@ -572,17 +572,17 @@ fn the_seed_is_corrected_and_comes_up() {
     // For any DRBD version here: the tools of version 9 accept files for 9.
     furnish("node1", &for_9, "/for-9");
     lab.node("node1")
-        .run_test("inner_tools_of_9_take_it")
+        .run_test("inner_drbdadm_9_accepts_the_fixed_drbd_conf")
         .unwrap();
     // First configured by us, then by drbdadm; then in the other order.
-    on_both("inner_prepare");
-    on_both("inner_up_by_us");
-    on_both("inner_drbdadm_finds_nothing_to_do");
-    on_both("inner_up_by_drbdadm");
-    on_both("inner_we_find_nothing_to_do");
+    on_both("inner_create_drbd_metadata_on_both_disks");
+    on_both("inner_our_adjust_brings_resources_up_with_the_fencing_policy");
+    on_both("inner_drbdadm_adjust_finds_nothing_to_do_after_our_adjust");
+    on_both("inner_drbdadm_up_connects_the_resources");
+    on_both("inner_our_adjust_finds_nothing_to_do_after_drbdadm_up");
     let ipv6 = ["node1", "node2"].map(|name| lab.node(name).load_module("ipv6", [""; 0]));
     match ipv6 {
-        [Ok(_), Ok(_)] => on_both("inner_link_local"),
+        [Ok(_), Ok(_)] => on_both("inner_adjust_moves_connections_to_link_local_addresses"),
         other => testkit::skip(format!("link-local addresses need IPv6: {other:?}")),
     }
 }
@@ -638,7 +638,7 @@ fn drbdadm(args: &[&str]) -> String {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_tools_of_9_take_it() {
+fn inner_drbdadm_9_accepts_the_fixed_drbd_conf() {
     let out = Command::new("drbdadm")
         .args(["-c", "/for-9/etc/drbd.conf", "dump", "all"])
         .env("DRBD_DRIVER_VERSION_OVERRIDE", "9.2.18")
@@ -650,7 +650,7 @@ fn inner_tools_of_9_take_it() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_prepare() {
+fn inner_create_drbd_metadata_on_both_disks() {
     use drbd_md::{CreateOptions, Target, create};
     let drbd = drbd_nl::Drbd::open().unwrap();
     for (name, disk) in [("/dev/sdb1", "/dev/ubda"), ("/dev/sdc1", "/dev/ubdb")] {
@@ -684,7 +684,7 @@ fn adjust(drbd: &drbd_nl::Drbd, steps: &[drbd_conf::Step]) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_up_by_us() {
+fn inner_our_adjust_brings_resources_up_with_the_fencing_policy() {
     let drbd = drbd_nl::Drbd::open().unwrap();
     let steps = adjustment(&drbd);
     assert!(steps.len() >= 8, "{steps:#?}");
@@ -707,7 +707,7 @@ fn inner_up_by_us() {
 /// names.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_link_local() {
+fn inner_adjust_moves_connections_to_link_local_addresses() {
     let drbd = drbd_nl::Drbd::open().unwrap();
     let node = std::env::var("UML_LAB_NODE").unwrap();
     let own = format!("fe80::{}/64", &node[4..]);
@@ -749,21 +749,21 @@ fn inner_link_local() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_drbdadm_finds_nothing_to_do() {
+fn inner_drbdadm_adjust_finds_nothing_to_do_after_our_adjust() {
     assert_eq!(drbdadm(&["-d", "adjust", "all"]), "");
     drbdadm(&["down", "all"]);
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_up_by_drbdadm() {
+fn inner_drbdadm_up_connects_the_resources() {
     drbdadm(&["up", "all"]);
     await_connected(&drbd_nl::Drbd::open().unwrap());
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_we_find_nothing_to_do() {
+fn inner_our_adjust_finds_nothing_to_do_after_drbdadm_up() {
     let drbd = drbd_nl::Drbd::open().unwrap();
     assert_eq!(adjustment(&drbd), []);
     assert_eq!(drbdadm(&["-d", "adjust", "all"]), "");
@@ -818,7 +818,7 @@ fn unreadable_input_is_an_error() {
 }
 
 #[test]
-fn corrected_files_are_not_for_everybody() {
+fn fix_creates_private_directories_and_keeps_file_modes() {
     use std::os::unix::fs::PermissionsExt;
     let setup = Setup::clean().file("alpha/etc/modprobe.d/x.conf", "options x y=1\n");
     let (_, _, dir) = setup.run_with(|command, dir| {
@@ -844,7 +844,7 @@ fn corrected_files_are_not_for_everybody() {
 }
 
 #[test]
-fn a_file_does_not_write_to_the_terminal() {
+fn control_characters_from_checked_files_are_escaped_in_the_output() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir_all(dir.path().join("etc")).unwrap();
     let fstab = "/dev/drbd0 /srv/\x1b]0;owned\x07 btrfs defaults 0 0\n";
@@ -882,7 +882,7 @@ fn corrected(text: &str) -> (String, Vec<String>) {
 }
 
 #[test]
-fn liblxc_loads_what_is_corrected() {
+fn liblxc_loads_legacy_container_configs_after_the_fix() {
     let rootfs = "lxc.rootfs.path = btrfs:/srv/data/containers/c1/rootfs\n";
     let two = "lxc.network.type = veth\nlxc.network.link = br7\nlxc.network.hwaddr = 00:16:3e:10:00:01\n\
         # outside\nlxc.network.type = macvlan\nlxc.network.macvlan.mode = bridge\nlxc.network.link = eth0\n\
@@ -939,7 +939,7 @@ fn liblxc_loads_what_is_corrected() {
 }
 
 #[test]
-fn what_needs_a_decision_is_left_and_named() {
+fn ambiguous_lxc_lines_are_reported_and_not_fixed() {
     for (text, code) in [
         (
             "lxc.rootfs.path = /x\nlxc.network.link = br7\n",
@@ -983,7 +983,7 @@ fn what_needs_a_decision_is_left_and_named() {
 }
 
 #[test]
-fn every_line_that_liblxc_refuses_is_found() {
+fn lxc_line_is_reported_as_bad_exactly_if_liblxc_refuses_it() {
     for (line, found) in [
         ("lxc.net.0.ipv4 = 10.9.0.8/24", "bad-lxc-key"),
         ("lxc.net.type = veth", "bad-lxc-key"),
@@ -1022,7 +1022,7 @@ fn every_line_that_liblxc_refuses_is_found() {
 }
 
 #[test]
-fn included_files_count() {
+fn files_included_by_an_lxc_config_are_checked_too() {
     let container = "lxc.uts.name = web\nlxc.include = /etc/lxc/site\nlxc.include = /usr/share/lxc/config/debian.common.conf\n\
         lxc.rootfs.path = btrfs:/srv/data/containers/web/rootfs\n";
     let with_container =
@@ -1201,7 +1201,7 @@ fn only_veth_needs_a_bridge() {
 }
 
 #[test]
-fn a_file_called_config_may_be_something_else() {
+fn config_files_of_snapshots_and_git_are_not_taken_for_containers() {
     let container = |name: &str, rootfs: &str| {
         format!("lxc.uts.name = {name}\nlxc.rootfs.path = btrfs:{rootfs}/rootfs\n")
     };
@@ -1386,7 +1386,7 @@ fn a_requirement_that_only_one_tree_meets_is_missing_on_the_other_node() {
 }
 
 #[test]
-fn what_the_trees_cannot_show_is_named_as_not_checked() {
+fn requirements_that_file_trees_cannot_show_are_reported_as_not_checked() {
     let mut without_network = Setup::clean();
     without_network.files.remove("beta/etc/network/interfaces");
     let mut unconfigured = Setup::clean();

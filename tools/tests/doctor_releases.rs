@@ -73,7 +73,7 @@ const QUORUM: &str = "  options {
 ";
 
 #[test]
-fn quorum_is_no_protection_on_8_4() {
+fn quorum_options_on_drbd_8_4_are_errors_and_do_not_replace_fencing() {
     let foreign = |line| ("not-of-release".to_owned(), line);
     let (drbd, found) = errors(&conf(QUORUM), &["--drbd", "8.4"]);
     assert_eq!(drbd, "8.4");
@@ -86,7 +86,7 @@ fn quorum_is_no_protection_on_8_4() {
 }
 
 #[test]
-fn what_9_does_not_have_is_found_there() {
+fn options_that_drbd_9_or_its_utils_lack_are_reported() {
     let text = conf("  net { unplug-watermark 16; }\n  disk { fencing resource-only; }\n");
     let found = errors(&text, &["--drbd", "9"]).1;
     let lines: Vec<u64> = found
@@ -150,7 +150,7 @@ fn all_options(which: usize) -> String {
 }
 
 #[test]
-fn what_is_written_is_read_by_drbdadm_of_that_release() {
+fn fixed_drbd_conf_is_accepted_by_drbdadm_of_the_selected_release() {
     let (Some(v84), Some(v9)) = (
         drbd_utils::find("DRBDADM84", "drbdadm-84"),
         drbd_utils::find("DRBDADM", "drbdadm"),
@@ -178,7 +178,7 @@ fn what_is_written_is_read_by_drbdadm_of_that_release() {
 }
 
 #[test]
-fn fencing_takes_the_place_of_quorum_on_8_4() {
+fn fix_replaces_quorum_with_fencing_on_drbd_8_4() {
     let Some(program) = drbd_utils::find("DRBDADM84", "drbdadm-84") else {
         return;
     };
@@ -196,7 +196,7 @@ fn fencing_takes_the_place_of_quorum_on_8_4() {
 }
 
 #[test]
-fn disks_are_made_safe_in_hosts_and_volumes_too() {
+fn fix_corrects_unsafe_disk_options_in_host_and_volume_sections() {
     let text = "global { usage-count no; }
 resource r0 {
   disk { disk-drain no; fencing resource-and-stonith; }

@@ -69,7 +69,7 @@ lxc.cgroup.memory.limit_in_bytes = 1G
 }
 
 #[test]
-fn a_running_node_is_checked_for_its_drbd() {
+fn known_defect_of_the_loaded_drbd_version_is_reported() {
     let conf = testkit::fenced();
     let Some(cluster) =
         testkit::Cluster::builder("doctor-versions", &conf, testkit::PLACEMENT).boot()

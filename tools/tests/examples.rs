@@ -23,7 +23,7 @@ fn run(cluster: &Cluster, node: &str, program: &str, arguments: &[&str]) -> Stri
 }
 
 #[test]
-fn the_examples_do_what_they_say() {
+fn example_programs_give_the_expected_output_on_a_cluster() {
     let helper = Path::new(FAILOVER).with_file_name("drbd-helper");
     let local = format!("[local]\nusermode_helper = {:?}\n[[resource]]", helper);
     let placement = PLACEMENT.replacen("[[resource]]", &local, 1);

@@ -33,7 +33,7 @@ fn await_together(cluster: &Cluster) {
 /// had written before are marked in its activity log, so that the first one receives them. The copies are compared.
 // Fault 47
 #[test]
-fn what_a_new_owner_writes_is_noted() {
+fn replicas_are_identical_after_old_and_new_owner_both_lose_power() {
     let Some(cluster) = serve("failover-noted", &testkit::fenced()) else {
         return;
     };
@@ -78,7 +78,7 @@ fn what_a_new_owner_writes_is_noted() {
 // Fault 27
 #[test]
 #[ignore = "deep"]
-fn deep_bad_lines() {
+fn deep_lossy_slow_or_one_way_link_causes_no_second_primary_or_lost_write() {
     let conf = conf_with("").replace(testkit::DRBD_TIMERS, "");
     let Some(cluster) = serve("failover-lines", &conf) else {
         return;
@@ -130,7 +130,7 @@ fn deep_bad_lines() {
 // Fault 28
 #[test]
 #[ignore = "deep"]
-fn deep_the_owner_hangs_and_goes_on() {
+fn deep_hung_owner_resumes_after_a_pause_but_cannot_write_after_a_takeover() {
     let conf = testkit::fenced().replace(testkit::DRBD_TIMERS, "");
     let Some(cluster) = serve("failover-standstill", &conf) else {
         return;
@@ -198,7 +198,7 @@ fn deep_the_owner_hangs_and_goes_on() {
 // Fault 34
 #[test]
 #[ignore = "deep"]
-fn deep_a_resync_is_interrupted() {
+fn deep_interrupted_resync_never_lets_the_incomplete_copy_serve() {
     let conf = DRBD_CONF.replace("c-min-rate 0; resync-rate 200M", "resync-rate 4M");
     let Some(cluster) = serve("failover-resync", &conf) else {
         return;
@@ -284,7 +284,7 @@ fn deep_a_resync_is_interrupted() {
 // Fault 37
 #[test]
 #[ignore = "deep"]
-fn deep_containers_that_do_not_stop() {
+fn deep_stop_kills_a_forking_container_and_fails_on_one_stuck_in_disk_io() {
     let conf = conf_with("").replace(
         "on node1 { device /dev/drbd0; disk /dev/ubda;",
         "on node1 { device /dev/drbd0; disk /dev/dm-0;",

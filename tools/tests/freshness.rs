@@ -6,7 +6,7 @@ use testkit::{Cluster, DEADLINE, DRBD_CONF, PLACEMENT};
 
 /// To tell of the end of a resync again, a node with DRBD 8.4 pauses and resumes it.
 #[test]
-fn a_repeated_report_ends_only_its_own_pause() {
+fn reporting_the_end_of_a_resync_again_resumes_only_its_own_sync_pause() {
     let Some(cluster) = Cluster::boot_with("failover-report", DRBD_CONF, PLACEMENT) else {
         return;
     };
@@ -14,16 +14,19 @@ fn a_repeated_report_ends_only_its_own_pause() {
     cluster.await_status("node2", "UpToDate", |facts| {
         facts["drbd"]["volumes"]["0"]["disk"] == "UpToDate"
     });
-    cluster.node("node2").run_test("report_again").unwrap();
     cluster
         .node("node2")
-        .run_test("resync_despite_a_leftover_pause")
+        .run_test("inner_end_of_resync_report_keeps_a_sync_pause_set_by_an_operator")
+        .unwrap();
+    cluster
+        .node("node2")
+        .run_test("inner_resync_completes_despite_a_leftover_sync_pause")
         .unwrap();
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn resync_despite_a_leftover_pause() {
+fn inner_resync_completes_despite_a_leftover_sync_pause() {
     let drbd = Drbd::open().unwrap();
     let peer_device = PeerDeviceRef::only(ResourceName::new("r0").unwrap(), VolumeNumber(0));
     let note = std::path::Path::new("/run/ha-failover/paused/r0.0");
@@ -46,7 +49,7 @@ fn resync_despite_a_leftover_pause() {
 /// Inside a node whose data is current.
 #[test]
 #[ignore = "runs inside a node"]
-fn report_again() {
+fn inner_end_of_resync_report_keeps_a_sync_pause_set_by_an_operator() {
     let cluster = ha_failover::Cluster::load("/etc/ha-failover/placement.toml").unwrap();
     let (node, drbd) = (cluster.node("r0").unwrap(), Drbd::open().unwrap());
     assert!(node.drbd().unwrap().unwrap().is_current());

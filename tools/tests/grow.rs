@@ -121,7 +121,7 @@ fn serve_second(cluster: &Cluster) {
 
 // Fault 60
 #[test]
-fn under_a_running_container() {
+fn store_grows_under_a_running_container_without_losing_writes() {
     let Some(cluster) = boot("failover-grow") else {
         return;
     };
@@ -306,7 +306,7 @@ fn deep_a_rerun_converges_after_kill_9() {
 
 /// A node returns with a larger disk: its metadata is not at the end, and is moved there.
 #[test]
-fn while_a_node_was_off() {
+fn disk_enlarged_while_its_node_was_off_attaches_and_the_store_grows() {
     let conf = conf_with("");
     let Some(cluster) = Cluster::builder("failover-grow-off", &conf, PLACEMENT)
         .disks(&["160M"].map(uml_lab::Disk::new))

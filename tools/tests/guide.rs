@@ -317,7 +317,7 @@ fn play<'a>((cluster, ssh): &'a (Cluster, Ssh)) -> Play<'a> {
 }
 
 #[test]
-fn the_guide() {
+fn commands_of_the_guide_run_and_match_the_sample_output() {
     let Some(nodes) = boot("guide") else {
         return;
     };
@@ -341,7 +341,7 @@ fn the_guide() {
 /// names one of them.
 #[test]
 #[ignore = "deep"]
-fn deep_the_pages() {
+fn deep_commands_of_the_operations_pages_run_and_match_the_sample_output() {
     let Some(nodes) = boot("pages") else {
         return;
     };
@@ -361,7 +361,7 @@ fn deep_the_pages() {
 /// From the packages to the first move, with the commands of README.md.
 #[test]
 #[ignore = "needs what `./package` makes; `./package --test` runs it"]
-fn packages_on_empty_disks() {
+fn packages_on_empty_disks_reach_a_first_switchover_with_the_readme_commands() {
     let packages = std::env::var("PACKAGES").unwrap();
     let disks = [Disk::new("192M")];
     let needs = testkit::SSH;
@@ -429,7 +429,7 @@ fn outline(command: &str) -> Vec<&str> {
 }
 
 #[test]
-fn every_remedy_is_played() {
+fn every_remedy_command_in_the_docs_is_run_by_a_scenario_or_page() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let texts = |dir: &str| {
         let files = std::fs::read_dir(root.join(dir)).unwrap();

@@ -26,7 +26,7 @@ fn has(cluster: &Cluster, node: &str, name: &str) -> bool {
 
 // Fault 25
 #[test]
-fn a_false_statement_has_a_way_out() {
+fn stop_with_fail_held_writes_recovers_from_a_false_attestation() {
     let Some(cluster) = Cluster::boot_with("failover-held", &fenced(), PLACEMENT) else {
         return;
     };
@@ -93,7 +93,7 @@ fn a_false_statement_has_a_way_out() {
 
 /// The writes go on, as after a late answer of DRBD's handler, while the containers are being killed. Then the link is back.
 #[test]
-fn a_node_without_its_disk_does_not_meet_the_other() {
+fn stop_with_fail_held_writes_loses_no_data_if_killed_and_the_link_returns() {
     let booted = Cluster::builder("failover-late", &fenced(), PLACEMENT)
         .packages(&["strace", "drbd-utils"])
         .boot();

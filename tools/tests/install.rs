@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 #[test]
-fn systemd_takes_the_units() {
+fn systemd_analyze_verify_accepts_all_units() {
     let analyze = Path::new("/usr/bin/systemd-analyze");
     if !analyze.exists() {
         testkit::skip_unless_required("no systemd-analyze on this host");
@@ -48,7 +48,7 @@ fn systemd_takes_the_units() {
 }
 
 #[test]
-fn a_scenario_runs_the_commands_of_the_check_units() {
+fn verify_and_scrub_units_have_the_commands_that_their_scenario_runs() {
     let scenario = include_str!("../../testing/scenarios/verify-and-scrub-find-damage.txt");
     for unit in [
         include_str!("../systemd/ha-failover-verify.service"),
@@ -150,7 +150,7 @@ fn every_command_has_its_manual_page() {
 }
 
 #[test]
-fn each_shell_proposes_what_fits() {
+fn completion_in_each_shell_proposes_the_expected_words() {
     let programs = Path::new(env!("CARGO_BIN_EXE_failover")).parent().unwrap();
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
     let dir = tempfile::tempdir().unwrap();
@@ -211,7 +211,7 @@ fn each_shell_proposes_what_fits() {
 }
 
 #[test]
-fn the_version_names_what_it_works_with() {
+fn version_output_names_the_drbd_module_and_liblxc() {
     let output = Command::new(env!("CARGO_BIN_EXE_failover"))
         .arg("--version")
         .output()
@@ -230,7 +230,7 @@ fn the_version_names_what_it_works_with() {
 
 /// Those that need no cluster. The tests in the lab compare each document that they read.
 #[test]
-fn documents_are_as_their_schemas_say() {
+fn json_output_of_failover_and_backup_matches_the_schemas() {
     let dir = tempfile::tempdir().unwrap();
     let told = dir.path().join("told");
     let states = include_str!("../src/bin/failover/watch/states.jsonl").lines();
@@ -266,7 +266,7 @@ fn documents_are_as_their_schemas_say() {
 
 #[test]
 #[ignore = "needs what `./package` makes; `./package --install` runs it"]
-fn packages_are_installed() {
+fn packages_are_installed_with_working_programs_and_purge_cleanly() {
     let lab = uml_lab::Lab::builder().name("install");
     let Some(lab) = lab.node("node1", |n| n.memory("768M")).start_for_test() else {
         return;

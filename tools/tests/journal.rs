@@ -8,17 +8,19 @@ use std::time::Duration;
 use uml_lab::Lab;
 
 #[test]
-fn what_they_do_is_in_the_journal() {
+fn programs_log_their_actions_to_the_systemd_journal() {
     let lab = Lab::builder().name("journal").node("node1", |n| n);
     let Some(lab) = lab.start_for_test() else {
         return;
     };
-    lab.node("node1").run_test("inside").unwrap();
+    lab.node("node1")
+        .run_test("inner_each_program_sends_a_record_to_the_journal_socket")
+        .unwrap();
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inside() {
+fn inner_each_program_sends_a_record_to_the_journal_socket() {
     const PLACEMENT: &str = "version = 1\n[[resource]]\nname = \"r0\"\nmount = \"/srv/s\"\n\
         lxcpath = \"/srv/s/c\"\nowner = \"node1\"\nnodes.node1.address = \"10.0.254.1\"\n\
         nodes.node2.address = \"10.0.254.2\"\n[resource.fence]\nmethod = \"operator\"\n";

@@ -147,7 +147,7 @@ fn filled(stores: usize) -> Option<Cluster> {
 }
 
 #[test]
-fn a_node_full_of_stores() {
+fn switch_takeover_boot_and_shutdown_handle_all_stores_of_a_node() {
     let stores = std::env::var("STORES").map_or(2, |n| n.parse().unwrap());
     let Some(cluster) = filled(stores) else {
         return;

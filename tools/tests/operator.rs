@@ -27,7 +27,7 @@ fn a_boot_waits_for_a_link_that_breaks(cluster: &Cluster) {
 /// If the kernel reports a split brain, a waiting command ends with that at
 /// once and not at its deadline.
 #[test]
-fn a_split_brain_ends_what_waits() {
+fn split_brain_ends_a_waiting_command_before_its_deadline() {
     let long = edited("boot = \"15s\"", "boot = \"600s\"")
         .replace("connect = \"5s\"", "connect = \"600s\"");
     let Some(cluster) = Cluster::boot_with("failover-told", testkit::DRBD_CONF, &long) else {

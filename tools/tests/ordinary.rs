@@ -36,7 +36,7 @@ fn assert_mounted_with(cluster: &Cluster, node: &str, wanted: &str) {
 }
 
 #[test]
-fn fstab_options_and_symbolic_links() {
+fn store_mounts_with_fstab_style_options_and_symlinked_paths() {
     let options = "'defaults,noauto,nofail,_netdev,x-systemd.device-timeout=5', 'noatime', \
                    'nodiratime,nosuid,nodev,lazytime', 'compress=zstd:3, commit=7', 'subvol=@lxc'";
     let conf = testkit::fenced()
@@ -111,7 +111,7 @@ fn fstab_options_and_symbolic_links() {
     cluster.shell("node2", "umount /run/copy");
     cluster
         .node("node2")
-        .run_test("the_check_agrees_with_the_mount")
+        .run_test("inner_option_check_rejects_exactly_the_options_that_mount_rejects")
         .unwrap();
 
     // With a wrong subvolume, neither the target nor a rollback could mount the store.
@@ -140,7 +140,7 @@ fn fstab_options_and_symbolic_links() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn the_check_agrees_with_the_mount() {
+fn inner_option_check_rejects_exactly_the_options_that_mount_rejects() {
     use node_ops::mounts::{MountOptions, mount_btrfs, unmount};
     let (device, target) = ("/dev/ubdb".as_ref(), "/run/copy".as_ref());
     for list in [
@@ -240,7 +240,7 @@ fn assert_announces(
 
 /// node3 is the switch and the client; node1 is on its port vec1, node2 on vec2.
 #[test]
-fn clients_follow_the_container() {
+fn clients_reach_the_container_after_a_switchover_on_each_network_type() {
     let disks = [Disk::new("192M")];
     let nodes = [("node1", &disks[..]), ("node2", &disks), ("node3", &[])];
     let wires = [("one", "10.8.1"), ("two", "10.8.2")];

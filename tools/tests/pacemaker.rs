@@ -377,7 +377,7 @@ fn managed(name: &str, votes: Votes) -> Option<Managed> {
 
 /// What Pacemaker is told where nothing is set up.
 #[test]
-fn actions_without_a_cluster() {
+fn ocf_actions_on_an_unconfigured_node_return_the_right_exit_codes() {
     // On the host, `stop` would act on a real resource of the same name.
     let lab = uml_lab::Lab::builder()
         .name("ocf-alone")
@@ -386,13 +386,13 @@ fn actions_without_a_cluster() {
         return;
     };
     lab.node("alone")
-        .run_test("actions_where_nothing_is_set_up")
+        .run_test("inner_ocf_stop_succeeds_and_start_fails_without_a_usable_placement")
         .unwrap();
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn actions_where_nothing_is_set_up() {
+fn inner_ocf_stop_succeeds_and_start_fails_without_a_usable_placement() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str, text: &str| {
         let path = dir.path().join(name);
@@ -440,7 +440,7 @@ fn actions_where_nothing_is_set_up() {
 }
 
 #[test]
-fn the_agent_is_compliant() {
+fn resource_agent_is_ocf_compliant() {
     let Some(all) = members("ocf", Votes::TwoNode) else {
         return;
     };
@@ -450,7 +450,7 @@ fn the_agent_is_compliant() {
 
 #[test]
 #[ignore = "takes minutes"]
-fn deep_the_cases_of_ocft_pass() {
+fn deep_resource_agent_passes_the_ocft_cases() {
     let Some(all) = members("ocft", Votes::TwoNode) else {
         return;
     };
@@ -488,7 +488,7 @@ fn deep_the_cases_of_ocft_pass() {
 /// A person restarts a container, and it takes longer to be ready than `monitor` may wait.
 #[test]
 #[ignore = "takes minutes"]
-fn deep_a_command_by_hand_takes_long() {
+fn deep_slow_manual_restart_does_not_fail_the_monitor_action() {
     let Some(all) = managed("busy", Votes::TwoNode) else {
         return;
     };
@@ -523,7 +523,7 @@ fn deep_a_command_by_hand_takes_long() {
 /// The other container and the store stay as they are, also while the one that has ended does not start.
 #[test]
 #[ignore = "takes minutes"]
-fn deep_one_of_two_containers_ends() {
+fn deep_exited_container_is_restarted_without_disturbing_the_other() {
     let Some(all) = managed("ended", Votes::TwoNode) else {
         return;
     };
@@ -582,7 +582,7 @@ fn deep_one_of_two_containers_ends() {
 // Fault 17
 #[test]
 #[ignore = "takes minutes"]
-fn deep_the_nodes_lose_each_other() {
+fn deep_active_node_wins_the_fence_race_after_a_partition() {
     let Some(all) = managed("duel", Votes::TwoNode) else {
         return;
     };
@@ -619,7 +619,7 @@ fn deep_the_nodes_lose_each_other() {
 // Fault 14
 #[test]
 #[ignore = "takes minutes"]
-fn deep_the_standby_or_its_link_is_lost() {
+fn deep_writes_resume_after_the_standby_or_the_replication_link_is_lost() {
     let Some(all) = managed("standby", Votes::TwoNode) else {
         return;
     };
@@ -689,7 +689,7 @@ fn deep_monitoring_resumes_after_maintenance_of_a_degraded_store() {
 // Fault 63
 #[test]
 #[ignore = "takes minutes"]
-fn deep_the_end_of_a_resync_is_not_heard() {
+fn deep_standby_with_an_unconfirmed_resync_does_not_take_over() {
     let Some(all) = managed("unheard", Votes::TwoNode) else {
         return;
     };
@@ -782,14 +782,14 @@ fn the_owner_is_lost(name: &str, votes: Votes) {
 // Fault 16
 #[test]
 #[ignore = "takes minutes"]
-fn deep_a_third_node_votes() {
+fn deep_failover_succeeds_with_the_vote_of_a_third_node() {
     the_owner_is_lost("third", Votes::ThirdNode);
 }
 
 // Fault 16
 #[test]
 #[ignore = "takes minutes"]
-fn deep_a_quorum_device_votes() {
+fn deep_failover_succeeds_with_the_vote_of_a_quorum_device() {
     the_owner_is_lost("device", Votes::Device);
 }
 
@@ -832,14 +832,17 @@ fn deep_partial_failures_are_recovered() {
     all.until_both("node2");
 
     let acknowledged = cluster.acknowledged("node2");
-    cluster.node("node2").run_test("detach_the_disk").unwrap();
+    cluster
+        .node("node2")
+        .run_test("inner_force_detach_the_disk")
+        .unwrap();
     all.until_promoted("node1");
     all.serves_all("node1", acknowledged);
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn detach_the_disk() {
+fn inner_force_detach_the_disk() {
     let cluster = ha_failover::Cluster::load(testkit::PLACEMENT_FILE).unwrap();
     cluster
         .node("r0")

@@ -9,7 +9,7 @@ use testkit::{Cluster, DEADLINE, PLACEMENT, PLACEMENT_FILE, assert_names};
 use uml_lab::Disk;
 
 #[test]
-fn the_probes_tell_faults_apart() {
+fn probes_distinguish_a_lost_gateway_a_foreign_mount_and_a_failed_disk() {
     let Some(cluster) = Cluster::builder("probes", &testkit::fenced(), PLACEMENT)
         .disks(&[Disk::new("192M").faults()])
         .client_network()
@@ -26,14 +26,17 @@ fn the_probes_tell_faults_apart() {
         "ip addr add 10.7.0.1/24 dev br0; modprobe ipv6 || :
          echo 0 >/proc/sys/net/ipv6/conf/br0/disable_ipv6; ip addr add fd00::3/64 dev br0 nodad",
     );
-    inside("node2", "gateways_outside_the_hosts_networks");
+    inside(
+        "node2",
+        "inner_gateway_outside_the_subnets_of_the_host_is_probed_correctly",
+    );
 
     let ledger = "/var/lib/ha-failover/r0/ledger.json";
     let damage = format!(
         "mv {ledger} /run/ledger; echo x >{ledger}; mkdir -p /srv/store1; mount -t tmpfs -r none /srv/store1"
     );
     cluster.shell("node2", &damage);
-    inside("node2", "a_foreign_mount_is_not_the_store");
+    inside("node2", "inner_foreign_mount_is_not_taken_for_the_store");
     let restore = format!("mv /run/ledger {ledger}; umount /srv/store1");
     cluster.shell("node2", &restore);
 
@@ -43,8 +46,11 @@ fn the_probes_tell_faults_apart() {
     cluster.await_status("node1", "diskless", |facts| {
         facts["drbd"]["volumes"]["0"]["disk"] == "Diskless"
     });
-    inside("node1", "the_disk_has_failed");
-    inside("node2", "the_last_disk_stays_attached");
+    inside("node1", "inner_store_probe_reports_the_failed_disk");
+    inside(
+        "node2",
+        "inner_force_detach_of_the_last_good_disk_is_refused",
+    );
 }
 
 fn local_node() -> ha_failover::Node {
@@ -56,7 +62,7 @@ fn local_node() -> ha_failover::Node {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn gateways_outside_the_hosts_networks() {
+fn inner_gateway_outside_the_subnets_of_the_host_is_probed_correctly() {
     let ask = |gateway: &str, deadline| {
         let network = ClientNetwork::new("br0", Some(gateway.parse().unwrap()));
         probe::client_network(&[network], deadline).unwrap()
@@ -73,7 +79,7 @@ fn gateways_outside_the_hosts_networks() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn a_foreign_mount_is_not_the_store() {
+fn inner_foreign_mount_is_not_taken_for_the_store() {
     let node = local_node();
     assert!(node.glance().is_err());
     assert!(!node.store_mounted().unwrap());
@@ -82,14 +88,14 @@ fn a_foreign_mount_is_not_the_store() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn the_last_disk_stays_attached() {
+fn inner_force_detach_of_the_last_good_disk_is_refused() {
     assert_names(local_node().detach_by_force(DEADLINE).unwrap_err(), &["r0"]);
     assert!(local_node().drbd().unwrap().unwrap().attached());
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn the_disk_has_failed() {
+fn inner_store_probe_reports_the_failed_disk() {
     let fault = local_node().probe_store(DEADLINE).unwrap();
     assert!(
         matches!(fault, Some(StoreFault::DiskFailed { .. })),

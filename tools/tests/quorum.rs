@@ -281,14 +281,14 @@ impl Quorum {
 /// Inside a node: the disk fails.
 #[test]
 #[ignore = "runs inside a node"]
-fn lose_the_disk() {
+fn inner_detach_the_disk_as_failed() {
     run(&Operation::DetachFailingIo { minor: Minor(0) });
 }
 
 /// Inside a node: writes without quorum wait from now on, instead of failing.
 #[test]
 #[ignore = "runs inside a node"]
-fn wait_for_quorum() {
+fn inner_set_on_no_quorum_to_suspend_io() {
     let waits = OnNoData::SuspendIo;
     run(&Operation::ChangeResourceOptions {
         resource: ResourceName::new("r0").unwrap(),
@@ -307,7 +307,7 @@ fn run(operation: &Operation) {
 // Fault 12
 #[test]
 #[ignore = "needs DRBD 9"]
-fn drbd9_the_table_of_losses() {
+fn drbd9_each_node_or_link_loss_leaves_the_expected_roles_and_quorum() {
     let Some(all) = Quorum::boot("quorum", 0) else {
         return;
     };
@@ -391,7 +391,10 @@ fn drbd9_the_table_of_losses() {
     }
 
     for node in ["node1", "node2"] {
-        cluster.node(node).run_test("wait_for_quorum").unwrap();
+        cluster
+            .node(node)
+            .run_test("inner_set_on_no_quorum_to_suspend_io")
+            .unwrap();
     }
     all.cut("node1", "node2");
     all.cut("node1", "node3");
@@ -409,7 +412,10 @@ fn drbd9_the_table_of_losses() {
     all.returns(&["node2", "node3"]);
     all.well("node1");
 
-    cluster.node("node1").run_test("lose_the_disk").unwrap();
+    cluster
+        .node("node1")
+        .run_test("inner_detach_the_disk_as_failed")
+        .unwrap();
     let diskless = "Primary Diskless, quorum, with node2 and node3";
     let standby = with(standby, "with node1 and node3");
     all.row("the owner's disk fails", [diskless, &standby], &["node1"]);
@@ -449,7 +455,7 @@ fn drbd9_the_table_of_losses() {
 // Fault 63
 #[test]
 #[ignore = "needs DRBD 9"]
-fn drbd9_the_end_of_a_resync_is_not_heard() {
+fn drbd9_standby_with_an_unconfirmed_resync_does_not_take_over() {
     let Some(all) = Quorum::boot("quorum-unheard", 0) else {
         return;
     };
@@ -526,7 +532,7 @@ fn drbd9_the_end_of_a_resync_is_not_heard() {
 /// What the agents do beside takeovers: planned moves, containers that fail, and people who want to be left alone.
 #[test]
 #[ignore = "needs DRBD 9"]
-fn drbd9_moves_and_modes() {
+fn drbd9_agents_handle_switchovers_failing_containers_and_disarm_modes() {
     let Some(all) = Quorum::boot_for_moves("quorum-moves", &placement_of_moves()) else {
         return;
     };
@@ -675,7 +681,7 @@ fn the_watchdog_resets_an_isolated_node(all: &Quorum) {
 /// A node is shut down, and its containers take longer to stop than the watchdog would wait. The service returns with the node.
 #[test]
 #[ignore = "needs DRBD 9"]
-fn drbd9_deep_a_slow_shutdown_and_the_way_back() {
+fn drbd9_deep_slow_shutdown_switches_over_and_the_service_fails_back() {
     let calm = "restarts = 1\nfailback = \"when-calm\"\ncalm = \"15s\"";
     let placement = placement_of_moves().replace("restarts = 1", calm);
     let Some(all) = Quorum::boot_for_moves("quorum-back", &placement) else {
@@ -700,7 +706,7 @@ fn drbd9_deep_a_slow_shutdown_and_the_way_back() {
 // Fault 7
 #[test]
 #[ignore = "needs DRBD 9"]
-fn drbd9_deep_a_killed_agent_leaves_its_takeover_to_the_next() {
+fn drbd9_deep_restarted_agent_completes_a_takeover_killed_at_any_point() {
     let Some(all) = Quorum::boot("quorum-killed", 0) else {
         return;
     };
@@ -741,7 +747,7 @@ fn drbd9_deep_a_killed_agent_leaves_its_takeover_to_the_next() {
 // Fault 61
 #[test]
 #[ignore = "needs DRBD 9"]
-fn drbd9_deep_takeovers_without_an_end_are_held() {
+fn drbd9_deep_failover_limit_blocks_takeovers_until_resume() {
     let Some(all) = Quorum::boot("quorum-flaps", 1) else {
         return;
     };

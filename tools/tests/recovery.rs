@@ -138,7 +138,7 @@ fn an_encrypted_cluster_is_rebuilt_from_its_backup() {
 }
 
 #[test]
-fn a_scenario_plays_the_rebuild_from_the_target_alone() {
+fn rebuild_scenario_runs_exactly_the_commands_of_the_manual() {
     let scenario = include_str!("../../testing/scenarios/agent/the-default-cluster-is-rebuilt.txt");
     let lines = REBUILD.split_once(BY_HAND).unwrap().0.lines();
     let commands = Vec::from_iter(lines.filter_map(|line| line.strip_prefix("node1# ")));

@@ -113,7 +113,7 @@ fn assert_starts_after(run: &Run, later: &str, first: &str) {
 }
 
 #[test]
-fn the_examples_take_effect() {
+fn example_configuration_files_take_effect_on_a_cluster() {
     let example = edit(PLACEMENT, "# usermode_helper", "usermode_helper");
     let example = edit(&example, "# watchdog_device", "watchdog_device");
     let conf = testkit::fenced();

@@ -11,7 +11,7 @@ fn announcement(run: &Run) -> &str {
 }
 
 #[test]
-fn an_operation_that_is_asked_to_end() {
+fn sigint_sigterm_and_sighup_roll_back_a_running_operation() {
     let conf = testkit::fenced();
     let Some(cluster) = Cluster::boot_with("failover-signals", &conf, testkit::PLACEMENT) else {
         return;

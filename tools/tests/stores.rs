@@ -114,7 +114,7 @@ fn serves(cluster: &Cluster, node: &str, resource: &str) -> bool {
 /// Inside a node: the link breaks after the nodes have met, and before the start is planned.
 #[test]
 #[ignore = "runs inside a node"]
-fn boot_and_lose_the_link() {
+fn inner_boot_succeeds_if_the_link_breaks_before_the_start_is_planned() {
     let helper = std::path::Path::new(testkit::FAILOVER).with_file_name("drbd-helper");
     let cluster = ha_failover::Cluster::load("/etc/ha-failover/placement.toml").unwrap();
     let r0 = ResourceName::new("r0").unwrap();
@@ -164,7 +164,9 @@ fn cold_start(cluster: &Cluster, first: &str) {
     reboot(cluster, second);
     if first == "node1" {
         let standby = cluster.spawn(second, &["boot", "r0"]);
-        node1.run_test("boot_and_lose_the_link").unwrap();
+        node1
+            .run_test("inner_boot_succeeds_if_the_link_breaks_before_the_start_is_planned")
+            .unwrap();
         standby.wait().ok("boot of the standby");
     } else {
         cluster.on_all(&["boot", "r0"]);
@@ -178,7 +180,7 @@ fn cold_start(cluster: &Cluster, first: &str) {
 // Fault 19
 // Fault 48
 #[test]
-fn after_both_have_lost_power() {
+fn newer_data_is_served_after_both_nodes_lose_power_in_either_boot_order() {
     let Some(cluster) = boot("failover-cold") else {
         return;
     };

@@ -61,7 +61,7 @@ fn drawn(cluster: &Cluster, command: &str) -> String {
 
 #[test]
 #[ignore = "takes minutes"]
-fn deep_long_work_is_shown() {
+fn deep_watch_shows_the_progress_of_long_running_jobs() {
     let Some(cluster) = boot("long-work") else {
         return;
     };
@@ -148,7 +148,7 @@ fn deep_long_work_is_shown() {
 /// Faults move the metrics. `RECORD=write` keeps them in statusd/recorded, for the test of the alerts.
 #[test]
 #[ignore = "takes minutes"]
-fn deep_metrics_of_faults() {
+fn deep_metrics_reflect_each_injected_fault() {
     let Some(cluster) = boot("metrics") else {
         return;
     };

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 /// The working process is not in the foreground; `stty tostop` stops background
 /// processes that print.
 #[test]
-fn a_terminal_that_stops_what_prints_in_the_background() {
+fn failover_prints_and_exits_on_a_terminal_with_tostop() {
     let failover = env!("CARGO_BIN_EXE_failover");
     let dir = tempfile::tempdir().unwrap();
     let placement = dir.path().join("placement.toml");
@@ -30,7 +30,7 @@ fn a_terminal_that_stops_what_prints_in_the_background() {
 /// A full disk below a log, a reader that has exited: the exit status shows it,
 /// and nothing panics.
 #[test]
-fn what_cannot_be_written() {
+fn unwritable_output_gives_a_failure_status_and_no_panic() {
     let dir = tempfile::tempdir().unwrap();
     let here = dir.path().to_str().unwrap();
     let tree = format!("node1={here}");
@@ -74,7 +74,7 @@ fn what_cannot_be_written() {
 
 /// `failover watch | head -1`, while nothing changes.
 #[test]
-fn watch_ends_with_its_reader() {
+fn watch_exits_when_its_output_pipe_is_closed() {
     let picture = |state: &str| {
         let lines = include_str!("../src/bin/failover/watch/states.jsonl").lines();
         let mut all = lines.map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());

@@ -83,7 +83,7 @@ fn drbd84_refuses_three_nodes() {
 /// Inside node1: a complete online verify with node2.
 #[test]
 #[ignore = "runs inside a node"]
-fn verify() {
+fn inner_run_an_online_verify() {
     testkit::verify(Some(1));
 }
 
@@ -92,7 +92,10 @@ fn verify() {
 fn found_to_differ(cluster: &Cluster) {
     let right = cluster.write_test_file("node1");
     cluster.corrupt_test_file("node2");
-    cluster.node("node1").run_test("verify").unwrap();
+    cluster
+        .node("node1")
+        .run_test("inner_run_an_online_verify")
+        .unwrap();
     for (node, command) in [
         ("node1", &["release", "r0", "--to", "node2", "--alone"][..]),
         ("node2", &["handover", "r0"]),
@@ -113,7 +116,7 @@ fn found_to_differ(cluster: &Cluster) {
 
 #[test]
 #[ignore = "needs DRBD 9"]
-fn drbd9_three_copies() {
+fn drbd9_three_copies_switch_over_and_take_over_with_nodes_lost() {
     let Some(cluster) = serving("three-copies", 3) else {
         return;
     };
@@ -153,7 +156,7 @@ fn proved_off(run: &testkit::Run) -> Vec<&str> {
 /// Both absent nodes resync from the one that serves. DRBD may leave marks between these two.
 #[test]
 #[ignore = "needs DRBD 9"]
-fn drbd9_two_that_return_at_once() {
+fn drbd9_switchovers_work_after_two_standbys_resync_at_once() {
     let Some(cluster) = serving("two-return", 3) else {
         return;
     };
@@ -208,7 +211,7 @@ fn drbd9_two_that_return_at_once() {
 
 #[test]
 #[ignore = "needs DRBD 9"]
-fn drbd9_two_copies_and_a_vote() {
+fn drbd9_diskless_voter_refuses_start_and_the_two_copies_fail_over() {
     let Some(cluster) = serving("two-copies-and-a-vote", 2) else {
         return;
     };

@@ -9,14 +9,15 @@ fn an_unmount_is_retried() {
         return;
     };
     let node = cluster.node("node1");
-    node.run_test("inner_slow_tries_of_an_unmount").unwrap();
+    node.run_test("inner_slow_unmount_is_tried_three_times_and_then_names_the_holder")
+        .unwrap();
 }
 
 /// The first try takes as long as on a node that moves 100 stores. The second one searches for holders. One that goes
 /// meanwhile does no harm; one that outlasts the third is named.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_slow_tries_of_an_unmount() {
+fn inner_slow_unmount_is_tried_three_times_and_then_names_the_holder() {
     use ha_failover::{Node, Placement, World};
     use std::sync::{Arc, Mutex};
     use std::time::Duration;

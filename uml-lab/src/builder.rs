@@ -414,7 +414,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn descriptions_without_sense_are_refused_before_anything_happens() {
+    fn invalid_lab_descriptions_are_refused_before_anything_is_created() {
         let base = || LabBuilder::new().cache_dir("/nonexistent/never/made");
         let one = |n: NodeBuilder| n;
         let refused = [

@@ -273,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_directory_without_holder_is_removed_and_others_are_not() {
+    fn an_unlocked_run_directory_is_removed_and_locked_ones_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         let cache = Cache::open(Some(dir.path())).unwrap();
         let held = cache.run_dir("held").unwrap();
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_limited_and_come_back() {
+    fn a_lab_waits_for_slots_until_their_holder_releases_them() {
         let dir = tempfile::tempdir().unwrap();
         let first = Slots::wait(dir.path(), "first", 3, 4).unwrap();
         assert_eq!(first.len(), 3);

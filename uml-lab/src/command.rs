@@ -283,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_become_commands() {
+    fn a_list_of_words_converts_to_a_command_with_a_shortened_name() {
         let command = Command::from(["/bin/echo", "a", "b"]);
         assert_eq!(command.argv, ["/bin/echo", "a", "b"]);
         assert_eq!(command.name(), "/bin/echo a b");

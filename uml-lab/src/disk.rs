@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn tables() {
+    fn disk_faults_translate_to_device_mapper_tables() {
         let part = |start, end| Some(start * SECTOR..end * SECTOR);
         assert_eq!(table(&[]), "0 100 linear @ 0\n");
         assert_eq!(table(&[(None, DiskFault::Fail)]), "0 100 flakey @ 0 0 1\n");
@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     #[allow(clippy::reversed_empty_ranges, reason = "what is refused")]
-    fn parts_that_are_none_are_refused() {
+    fn empty_unaligned_or_out_of_range_fault_regions_are_refused() {
         for bad in [0..0, 0..513, 1..512, 512..0, 0..SIZE + SECTOR] {
             let refused = Faults::default().add(Some(bad), DiskFault::Fail, SIZE);
             assert_eq!(refused.unwrap_err().kind(), ErrorKind::Invalid);

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn of_what_a_program_wrote_the_end_is_shown() {
+    fn an_error_shows_the_last_lines_of_a_programs_output() {
         use std::os::unix::process::ExitStatusExt;
         let text = |stdout: &[u8], stderr: &[u8]| {
             let output = Output {

@@ -400,7 +400,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uri_lines_name_packages() {
+    fn an_apt_uri_line_yields_package_name_version_and_architecture() {
         let line = "'http://mirror.example/debian/pool/main/l/lxc/lxc_5.0.2-1%2bdeb12u4_amd64.deb' \
                     lxc_1%3a5.0.2-1+deb12u4_amd64.deb 566000 SHA256:aa";
         let package = package_of_uri_line(line).unwrap();
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn merging_follows_the_hosts_links() {
+    fn merging_a_package_follows_the_hosts_usr_merge_symlinks() {
         let dir = tempfile::tempdir().unwrap();
         let package = dir.path().join("package");
         let layer = dir.path().join("layer");
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_names_are_refused() {
+    fn invalid_package_names_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         let cache = Cache::open(Some(dir.path())).unwrap();
         for name in ["", "-o", "a b", "a;b"] {

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes() {
+    fn sizes_with_binary_suffixes_are_parsed_and_malformed_ones_refused() {
         assert_eq!(parse_size("256M").unwrap(), 256 << 20);
         assert_eq!(parse_size("1024").unwrap(), 1024);
         assert_eq!(parse_size("2g").unwrap(), 2 << 30);
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses() {
+    fn cidr_addresses_are_parsed_and_malformed_ones_refused() {
         assert_eq!(parse_address("").unwrap(), None);
         let (address, prefix) = parse_address("10.0.254.1/30").unwrap().unwrap();
         assert_eq!((address.to_string().as_str(), prefix), ("10.0.254.1", 30));

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_wire_does_nothing() {
+    fn the_default_policy_delivers_every_frame_and_a_cut_delivers_none() {
         assert!(fates(Policy::new(), 100).iter().all(|f| *f == Some((1, 0))));
         assert!(fates(Policy::new().cut(), 100).iter().all(Option::is_none));
         let (nan, never) = (f64::NAN, Duration::MAX);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn probabilities_are_kept_and_seeds_repeat() {
+    fn loss_and_duplication_match_their_probabilities_and_repeat_by_seed() {
         let policy = Policy::new().loss(0.3).duplicate(0.2).seed(5);
         let all = fates(policy, 10_000);
         assert_eq!(all, fates(policy, 10_000));
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_kept_and_what_is_too_much_is_dropped() {
+    fn a_rate_limit_delays_frames_and_drops_the_excess() {
         // 1000 bytes per millisecond over a wire with half of that rate.
         let all = fates(Policy::new().rate(500_000), 10_000);
         assert_eq!(all[0], Some((1, 2)));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn flapping_begins_with_up() {
+    fn a_flapping_wire_starts_up_and_alternates_at_its_periods() {
         let all = fates(Policy::new().flap(30 * MS, 20 * MS), 200);
         for (n, fate) in all.iter().enumerate() {
             assert_eq!(fate.is_some(), n % 50 < 30, "{n}");

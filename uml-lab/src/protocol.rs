@@ -864,7 +864,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_survive_and_cuts_are_refused() {
+    fn messages_round_trip_and_are_refused_when_truncated() {
         round_trip(&ToNode::Spawn {
             id: 7,
             spawn: Spawn {

@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn every_fault_ends_before_the_next() {
+    fn a_random_schedule_ends_every_fault_before_the_next() {
         let schedule = Schedule::random(3, &menu(), 500);
         let mut kinds = HashSet::new();
         let mut open = 0;
@@ -546,7 +546,7 @@ mod tests {
 
     #[cfg(feature = "serde")]
     #[test]
-    fn a_schedule_is_data() {
+    fn a_schedule_round_trips_through_json() {
         let schedule = Schedule::random(9, &menu(), 30);
         let text = serde_json::to_string(&schedule).unwrap();
         assert_eq!(serde_json::from_str::<Schedule>(&text).unwrap(), schedule);
@@ -561,7 +561,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_are_in_the_order_of_time() {
+    fn steps_are_sorted_by_time() {
         let second = Duration::from_secs(1);
         let schedule = Schedule::new()
             .at(2 * second, Action::boot("a"))

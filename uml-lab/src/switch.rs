@@ -390,7 +390,7 @@ mod tests {
     const LONG: u64 = 30_000;
 
     #[test]
-    fn broadcast_reaches_the_wire_and_no_other() {
+    fn a_broadcast_reaches_only_the_other_ports_of_its_wire() {
         switch_for(|switch| {
             put(switch, 0, &frame(0xff, 1));
             assert_eq!(got(switch, 1, LONG), Some(frame(0xff, 1)));
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn learned_addresses_move_with_their_sender() {
+    fn a_learned_mac_address_follows_its_sender_to_another_port() {
         switch_for(|switch| {
             put(switch, 1, &frame(0xff, 7));
             assert!(got(switch, 0, LONG).is_some() && got(switch, 2, LONG).is_some());
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_has_a_direction() {
+    fn a_cut_blocks_frames_in_one_direction_only() {
         switch_for(|switch| {
             switch.set_policy(0, 1, Policy::new().cut());
             put(switch, 0, &frame(0xff, 1));
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_without_link_neither_takes_nor_gives() {
+    fn a_port_without_link_neither_sends_nor_receives() {
         switch_for(|switch| {
             switch.set_link(1, false);
             put(switch, 0, &frame(0xff, 1));

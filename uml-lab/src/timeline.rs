@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn consoles_and_events_meet_in_time() {
+    fn console_lines_and_events_are_merged_in_time_order() {
         let second = Duration::from_secs(1);
         let console = "[    0.500000] Linux version 6\r\nno time\n\n[    2.000000] late\n[x] odd\n";
         let mut entries = console_entries("node1", 10 * second, console);
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn only_so_many_events_are_kept() {
+    fn a_full_journal_drops_its_oldest_events() {
         let journal = Journal::new();
         for n in 0..MOST + 5 {
             journal.note("lab", n.to_string());

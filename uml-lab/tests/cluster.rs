@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use uml_lab::{ErrorKind, Lab, Node};
 
 #[test]
-fn cluster() {
+fn two_nodes_keep_their_disks_over_a_loss_and_exchange_frames_on_wires() {
     let layers = tempfile::tempdir().unwrap();
     let (below, above) = (layers.path().join("below"), layers.path().join("above"));
     for (layer, text) in [(&below, "below"), (&above, "above")] {
@@ -91,13 +91,13 @@ fn received(node: &Node, interface: &str) -> u64 {
 
 /// Sends ten datagrams from one node, which need no answer.
 fn send_ten(from: &Node, to: &str) {
-    from.run_test_with("inner_send", |c| c.env("TO", to))
+    from.run_test_with("inner_sends_ten_udp_datagrams", |c| c.env("TO", to))
         .unwrap();
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_send() {
+fn inner_sends_ten_udp_datagrams() {
     let to = std::env::var("TO").unwrap();
     let any = if to.starts_with('[') {
         "[::]:0"
@@ -154,8 +154,14 @@ fn frames_flow_and_cuts_have_directions(lab: &Lab) {
 fn bulk_traffic_is_byte_exact(lab: &Lab) {
     let (node1, node2) = (lab.node("node1"), lab.node("node2"));
     std::thread::scope(|scope| {
-        scope.spawn(|| node1.run_test("inner_receive_bulk").unwrap());
-        node2.run_test("inner_send_bulk").unwrap();
+        scope.spawn(|| {
+            node1
+                .run_test("inner_bulk_tcp_data_arrives_intact")
+                .unwrap()
+        });
+        node2
+            .run_test("inner_sends_bulk_tcp_data_to_the_receiver")
+            .unwrap();
     });
 }
 
@@ -169,7 +175,7 @@ fn bulk() -> Vec<u8> {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_receive_bulk() {
+fn inner_bulk_tcp_data_arrives_intact() {
     let listener = TcpListener::bind("10.0.254.1:7002").unwrap();
     let (mut stream, _) = listener.accept().unwrap();
     let mut bytes = Vec::new();
@@ -179,7 +185,7 @@ fn inner_receive_bulk() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_send_bulk() {
+fn inner_sends_bulk_tcp_data_to_the_receiver() {
     let until = Instant::now() + Duration::from_secs(60);
     let mut stream = loop {
         match TcpStream::connect("10.0.254.1:7002") {

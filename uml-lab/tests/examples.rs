@@ -16,7 +16,7 @@ fn run(name: &str, args: &[&str]) -> String {
 
 #[test]
 #[ignore = "deep: the parts of the examples are tested by themselves"]
-fn deep_examples() {
+fn deep_examples_run_and_print_the_expected_output() {
     if let Err(error) = uml_lab::prerequisites() {
         return uml_lab::skip_unless_required(error);
     }

@@ -42,7 +42,7 @@ fn lab(name: &str) -> Option<Lab> {
 // Fault 2: power cut: unflushed data is lost | disks with a volatile cache (also `./demo --power-cuts 2`) | as above;
 //   records are only lost if the program omits fsync
 #[test]
-fn faults() {
+fn injected_disk_power_clock_and_wire_faults_take_effect() {
     let Some(lab) = lab("faults") else { return };
     let node = lab.node("node1");
     a_plain_disk_takes_no_faults(&lab);
@@ -69,7 +69,7 @@ fn faults() {
 // Fault 2
 #[test]
 #[ignore = "deep: takes minutes"]
-fn deep_power_cuts() {
+fn deep_flushed_data_survives_power_cuts_for_many_seeds() {
     let Some(lab) = lab("deep-cuts") else { return };
     let seeds = std::env::var("LAB_SEEDS").map_or(40, |text| text.parse().unwrap());
     let node = lab.node("node1");
@@ -81,7 +81,7 @@ fn deep_power_cuts() {
 /// Long schedules. `LAB_SEEDS` is how many.
 #[test]
 #[ignore = "deep: takes minutes"]
-fn deep_schedules() {
+fn deep_long_random_fault_schedules_play_to_their_end() {
     let Some(lab) = lab("deep-schedules") else {
         return;
     };
@@ -116,7 +116,12 @@ fn a_plain_disk_takes_no_faults(lab: &Lab) {
 fn writer(node: &Node, disk: usize, pass: u64, flush: bool) -> uml_lab::Child {
     let program = std::env::current_exe().unwrap();
     let command = Command::new(program)
-        .args(["--exact", "inner_write", "--include-ignored", "--nocapture"])
+        .args([
+            "--exact",
+            "inner_writes_numbered_blocks_and_waits_for_the_power_cut",
+            "--include-ignored",
+            "--nocapture",
+        ])
         .env("DISK", node.disk(disk).device())
         .env("PASS", pass.to_string())
         .env("FLUSH", if flush { "yes" } else { "no" });
@@ -125,7 +130,7 @@ fn writer(node: &Node, disk: usize, pass: u64, flush: bool) -> uml_lab::Child {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_write() {
+fn inner_writes_numbered_blocks_and_waits_for_the_power_cut() {
     const O_DIRECT: i32 = 0o40000;
     let pass: u64 = std::env::var("PASS").unwrap().parse().unwrap();
     let flush = std::env::var("FLUSH").unwrap() == "yes";
@@ -454,9 +459,14 @@ fn a_file_system_is_full(node: &Node) {
 fn a_node_hangs_and_goes_on(lab: &Lab) {
     let (node1, node2) = (lab.node("node1"), lab.node("node2"));
     let program = std::env::current_exe().unwrap();
-    let serve = ["--exact", "inner_echo", "--include-ignored", "--nocapture"];
+    let serve = [
+        "--exact",
+        "inner_answers_every_tcp_connection",
+        "--include-ignored",
+        "--nocapture",
+    ];
     let _server = node2.spawn(Command::new(&program).args(serve)).unwrap();
-    node1.run_test("inner_is_answered").unwrap();
+    node1.run_test("inner_the_peer_answers_over_tcp").unwrap();
     let counter = "n=0; while :; do n=$((n+1)); echo $n; sleep 0.05; done";
     let child = node2.spawn(["sh", "-c", counter]).unwrap();
     let mut lines = BufReader::new(child.stdout()).lines();
@@ -468,7 +478,9 @@ fn a_node_hangs_and_goes_on(lab: &Lab) {
     let error = node2.run("true").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NodeDown);
     assert!(error.to_string().contains("it hangs"), "{error}");
-    node1.run_test("inner_is_not_answered").unwrap();
+    node1
+        .run_test("inner_the_peer_does_not_answer_over_tcp")
+        .unwrap();
     // For the power switch it is on, and it can be switched off.
     let status = node1.run(["/run/lab/power", "status", "node2"]).unwrap();
     assert_eq!(status.status.code(), Some(0));
@@ -476,7 +488,7 @@ fn a_node_hangs_and_goes_on(lab: &Lab) {
     node2.resume().unwrap();
     node2.resume().unwrap();
     assert!(!node2.is_hung() && node2.is_running());
-    node1.run_test("inner_is_answered").unwrap();
+    node1.run_test("inner_the_peer_answers_over_tcp").unwrap();
     // It is still the same program.
     let next: u64 = lines.next().unwrap().unwrap().parse().unwrap();
     assert_eq!(next, 2);
@@ -492,7 +504,7 @@ fn a_node_hangs_and_goes_on(lab: &Lab) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_echo() {
+fn inner_answers_every_tcp_connection() {
     let listener = TcpListener::bind("10.0.0.2:7000").unwrap();
     for stream in listener.incoming() {
         stream.unwrap().write_all(b"here\n").unwrap();
@@ -510,7 +522,7 @@ fn answer(patience: Duration) -> Option<String> {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_is_answered() {
+fn inner_the_peer_answers_over_tcp() {
     let until = Instant::now() + Duration::from_secs(100);
     while answer(Duration::from_secs(20)).as_deref() != Some("here\n") {
         assert!(Instant::now() < until, "no answer");
@@ -519,7 +531,7 @@ fn inner_is_answered() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_is_not_answered() {
+fn inner_the_peer_does_not_answer_over_tcp() {
     assert_eq!(answer(Duration::from_secs(3)), None);
 }
 
@@ -552,7 +564,9 @@ fn carried_meanwhile(lab: &Lab, inner: &str) -> u64 {
     lab.node("node1").run_test(inner).unwrap();
     // The other direction works, and earlier frames have had enough time.
     let back = wire.carried("node2", "node1");
-    lab.node("node2").run_test("inner_send_back").unwrap();
+    lab.node("node2")
+        .run_test("inner_broadcasts_10_datagrams")
+        .unwrap();
     let until = Instant::now() + Duration::from_secs(60);
     while wire.carried("node2", "node1") < back + 10 {
         assert!(Instant::now() < until, "nothing comes back");
@@ -562,13 +576,13 @@ fn carried_meanwhile(lab: &Lab, inner: &str) -> u64 {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_send_many() {
+fn inner_broadcasts_200_datagrams() {
     send("10.0.0.255:7001", 200);
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_send_back() {
+fn inner_broadcasts_10_datagrams() {
     send("10.0.0.255:7001", 10);
 }
 
@@ -582,12 +596,12 @@ fn send(to: &str, count: usize) {
 
 fn wires_are_bad(lab: &Lab) {
     let wire = lab.wire("wire");
-    assert!(carried_meanwhile(lab, "inner_send_many") >= 200);
+    assert!(carried_meanwhile(lab, "inner_broadcasts_200_datagrams") >= 200);
     wire.set("node1", "node2", Policy::new().loss(0.5).seed(1));
-    let carried = carried_meanwhile(lab, "inner_send_many");
+    let carried = carried_meanwhile(lab, "inner_broadcasts_200_datagrams");
     assert!((60..140).contains(&carried), "{carried} of 200");
     wire.set("node1", "node2", Policy::new().duplicate(1.0));
-    assert!(carried_meanwhile(lab, "inner_send_many") >= 400);
+    assert!(carried_meanwhile(lab, "inner_broadcasts_200_datagrams") >= 400);
     // TCP works with all of this, but takes its time.
     let delay = Duration::from_millis(30);
     let bad = Policy::new()
@@ -601,11 +615,17 @@ fn wires_are_bad(lab: &Lab) {
     wire.set_all(bad);
     assert!(!wire.is_cut("node1", "node2"));
     std::thread::scope(|scope| {
-        scope.spawn(|| lab.node("node2").run_test("inner_receive").unwrap());
-        lab.node("node1").run_test("inner_stream").unwrap();
+        scope.spawn(|| {
+            lab.node("node2")
+                .run_test("inner_the_tcp_stream_arrives_intact")
+                .unwrap()
+        });
+        lab.node("node1")
+            .run_test("inner_sending_a_tcp_stream_is_slowed_by_the_rate_limit")
+            .unwrap();
     });
     wire.heal_all();
-    assert!(carried_meanwhile(lab, "inner_send_many") >= 200);
+    assert!(carried_meanwhile(lab, "inner_broadcasts_200_datagrams") >= 200);
 }
 
 fn stream_bytes() -> Vec<u8> {
@@ -614,7 +634,7 @@ fn stream_bytes() -> Vec<u8> {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_receive() {
+fn inner_the_tcp_stream_arrives_intact() {
     let (mut stream, _) = TcpListener::bind("10.0.0.2:7002")
         .unwrap()
         .accept()
@@ -626,7 +646,7 @@ fn inner_receive() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_stream() {
+fn inner_sending_a_tcp_stream_is_slowed_by_the_rate_limit() {
     let until = Instant::now() + Duration::from_secs(60);
     let mut stream = loop {
         match TcpStream::connect("10.0.0.2:7002") {
@@ -674,7 +694,7 @@ fn schedules_are_played(lab: &Lab, seed: u64, count: usize) {
         assert!(node.is_running(), "{}", lab.timeline());
     }
     assert!(io(&lab.node("node1"), BREAKABLE, "flush", 0));
-    assert!(carried_meanwhile(lab, "inner_send_many") >= 200);
+    assert!(carried_meanwhile(lab, "inner_broadcasts_200_datagrams") >= 200);
     let shown = lab.timeline().to_string();
     for (_, action) in schedule.steps() {
         assert!(shown.contains(&format!("schedule: {action}")), "{shown}");

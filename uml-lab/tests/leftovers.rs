@@ -233,7 +233,7 @@ fn victims_lab() -> Lab {
 }
 
 #[test]
-fn nothing_is_left_however_the_lab_ends() {
+fn no_process_file_or_socket_is_left_however_the_lab_ends() {
     let _turn = turn();
     let Some(place) = Place::new() else { return };
     let before = Traces::take(place.path());
@@ -252,7 +252,7 @@ fn nothing_is_left_however_the_lab_ends() {
 
     failed_starts(&place, &before);
 
-    let mut victim = place.victim("victim_panics");
+    let mut victim = place.victim("victim_starts_a_lab_and_panics");
     assert!(!victim.end().success());
     before.expect_again(place.path());
     let mut logs = fs::read_dir(place.path().join("logs")).unwrap().flatten();
@@ -272,7 +272,7 @@ fn nothing_is_left_however_the_lab_ends() {
         (Signal::SIGKILL, false),
         (Signal::SIGKILL, true),
     ] {
-        let mut victim = place.victim("victim_waits");
+        let mut victim = place.victim("victim_starts_a_lab_and_waits_to_be_killed");
         let pid = Pid::from_raw(victim.child.id().cast_signed());
         let to = if group {
             Pid::from_raw(-pid.as_raw())
@@ -334,14 +334,14 @@ fn failed_starts(place: &Place, before: &Traces) {
 
 #[test]
 #[ignore = "a process of its own, which is to fail"]
-fn victim_panics() {
+fn victim_starts_a_lab_and_panics() {
     let _lab = victims_lab();
     panic!("on purpose");
 }
 
 #[test]
 #[ignore = "a process of its own, which is killed"]
-fn victim_waits() {
+fn victim_starts_a_lab_and_waits_to_be_killed() {
     let _lab = victims_lab();
     std::thread::sleep(Duration::from_secs(1000));
 }
@@ -353,7 +353,7 @@ fn the_next_lab_cleans_up_when_even_the_keeper_is_killed() {
     let _turn = turn();
     let Some(place) = Place::new() else { return };
     let before = Traces::take(place.path());
-    let mut victim = place.victim("victim_waits");
+    let mut victim = place.victim("victim_starts_a_lab_and_waits_to_be_killed");
     let pid = victim.child.id();
     let keeper = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
     let keeper: Vec<i32> = fs::read_dir("/proc")
@@ -389,7 +389,7 @@ fn the_next_lab_cleans_up_when_even_the_keeper_is_killed() {
 
 /// Root in a node can mount any host directory, but must not be able to write there.
 #[test]
-fn write_confinement() {
+fn root_in_a_node_cannot_write_to_host_directories() {
     let _turn = turn();
     let Some(lab) = Lab::builder()
         .name("confined")
@@ -475,7 +475,7 @@ fn kernels_of(run_dir: &Path) -> Vec<u32> {
 
 /// Root gives this program to an ordinary user, who starts a lab with it.
 #[test]
-fn an_ordinary_user_needs_no_rights() {
+fn an_ordinary_user_can_run_a_lab_without_privileges() {
     if !nix::unistd::geteuid().is_root() {
         eprintln!("not root: every other test shows it");
         return;
@@ -497,7 +497,7 @@ fn an_ordinary_user_needs_no_rights() {
     let output = Command::new(&program)
         .args([
             "--exact",
-            "ordinary_users_lab",
+            "an_ordinary_users_node_has_root_inside_and_cannot_write_to_the_host",
             "--include-ignored",
             "--nocapture",
         ])
@@ -527,7 +527,7 @@ fn an_ordinary_user_needs_no_rights() {
 
 #[test]
 #[ignore = "runs as another user"]
-fn ordinary_users_lab() {
+fn an_ordinary_users_node_has_root_inside_and_cannot_write_to_the_host() {
     assert!(!nix::unistd::geteuid().is_root());
     let lab = victims_lab();
     let node = lab.node("node1");
@@ -570,7 +570,7 @@ fn copy_tree(from: &Path, to: &Path) {
 /// A mounted image that existed when a node started can be unmounted, and its loop device is free
 /// then.
 #[test]
-fn mounts_of_the_host_are_not_pinned() {
+fn a_running_node_does_not_keep_a_host_mount_busy() {
     let _turn = turn();
     if !nix::unistd::geteuid().is_root() {
         uml_lab::skip("only root's nodes have a mount namespace of their own");

@@ -19,7 +19,7 @@ use uml_lab::{Command, ErrorKind, Lab, Node};
 const LONG: Duration = Duration::from_secs(120);
 
 #[test]
-fn programs() {
+fn programs_in_a_node_get_their_input_and_report_output_and_status() {
     let Some(lab) = Lab::builder()
         .name("programs")
         .node("node1", |n| n)
@@ -40,7 +40,8 @@ fn programs() {
     many_at_once(&node);
     orphans_are_reaped(&node);
     a_lost_timer_signal_does_not_stop_the_clock(&node);
-    node.run_test("inner_test").unwrap();
+    node.run_test("inner_test_runs_on_the_node_in_the_package_directory")
+        .unwrap();
     a_failing_or_unknown_inner_test_is_an_error(&node);
     node.load_module("loop", ["max_loop=4"]).unwrap();
     let error = node.load_module("no_such_module", [""; 0]).unwrap_err();
@@ -50,14 +51,18 @@ fn programs() {
 
 /// As for a project in a private home directory.
 #[test]
-fn another_user_gets_through_a_private_directory() {
+fn another_user_in_a_node_can_run_a_test_from_a_private_directory() {
     let private = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let private = private.path();
     std::fs::set_permissions(private, Permissions::from_mode(0o700)).unwrap();
     let own = std::env::current_exe().unwrap();
     std::fs::hard_link(own, private.join("test")).unwrap();
     let ran = std::process::Command::new(private.join("test"))
-        .args(["--exact", "from_a_private_directory", "--ignored"])
+        .args([
+            "--exact",
+            "a_lab_started_from_a_private_directory_runs_a_test_on_its_node",
+            "--ignored",
+        ])
         .output()
         .unwrap();
     let said = String::from_utf8_lossy(&ran.stdout);
@@ -68,16 +73,18 @@ fn another_user_gets_through_a_private_directory() {
 
 #[test]
 #[ignore = "another test runs it"]
-fn from_a_private_directory() {
+fn a_lab_started_from_a_private_directory_runs_a_test_on_its_node() {
     let builder = Lab::builder().name("private").node("node1", |n| n);
     if let Some(lab) = builder.start_for_test() {
-        lab.node("node1").run_test("as_another_user").unwrap();
+        lab.node("node1")
+            .run_test("the_test_program_can_be_executed_as_nobody")
+            .unwrap();
     }
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn as_another_user() {
+fn the_test_program_can_be_executed_as_nobody() {
     let mut own = std::process::Command::new(std::env::current_exe().unwrap());
     let ran = own.arg("--list").uid(65534).gid(65534).output().unwrap();
     assert!(ran.status.success(), "{ran:?}");
@@ -378,7 +385,7 @@ fn kernel_of(node: &Node) -> Pid {
 /// answers; every answer must still arrive.
 #[test]
 #[ignore = "deep: takes minutes"]
-fn deep_answers_under_load() {
+fn deep_every_answer_of_a_node_arrives_under_load() {
     const ANSWERS: u32 = 100_000;
     const HANGS: u32 = 50;
     let mut lab = Lab::builder().name("load");
@@ -404,7 +411,11 @@ fn deep_answers_under_load() {
             add(Command::from(["sh", "-c", &read]));
         }
         for n in 0..3 {
-            let send = ["--exact", "inner_send", "--include-ignored"];
+            let send = [
+                "--exact",
+                "inner_floods_the_peer_with_udp_datagrams",
+                "--include-ignored",
+            ];
             let peer = format!("10.0.{n}.{peer}:{}", 7000 + n);
             add(Command::new(&program).args(send).env("PEER", peer));
         }
@@ -441,7 +452,7 @@ fn deep_answers_under_load() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_send() {
+fn inner_floods_the_peer_with_udp_datagrams() {
     let peer: SocketAddr = std::env::var("PEER").unwrap().parse().unwrap();
     let socket = UdpSocket::bind(("0.0.0.0", peer.port())).unwrap();
     let wait = Duration::from_millis(5);
@@ -458,7 +469,7 @@ fn inner_send() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_test() {
+fn inner_test_runs_on_the_node_in_the_package_directory() {
     assert_eq!(std::env::var("UML_LAB_NODE").unwrap(), "node1");
     assert_eq!(
         std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap(),
@@ -471,7 +482,9 @@ fn inner_test() {
 }
 
 fn a_failing_or_unknown_inner_test_is_an_error(node: &Node) {
-    let error = node.run_test("inner_failing_test").unwrap_err();
+    let error = node
+        .run_test("inner_panics_with_a_text_for_the_parent_to_find")
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Failed);
     assert!(
         error.to_string().contains("this text is in the error"),
@@ -480,18 +493,20 @@ fn a_failing_or_unknown_inner_test_is_an_error(node: &Node) {
     let error = node.run_test("inner_tset").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Failed);
     assert!(error.to_string().contains("no such test"), "{error}");
-    let changed = node.run_test_with("inner_changed_test", |c| c.env("SAID", "yes"));
+    let changed = node.run_test_with("inner_test_sees_the_environment_set_by_the_parent", |c| {
+        c.env("SAID", "yes")
+    });
     changed.unwrap();
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_failing_test() {
+fn inner_panics_with_a_text_for_the_parent_to_find() {
     panic!("this text is in the error");
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_changed_test() {
+fn inner_test_sees_the_environment_set_by_the_parent() {
     assert_eq!(std::env::var("SAID").unwrap(), "yes");
 }

@@ -34,7 +34,7 @@ fn make_tree(tree: &Path, programs: &[&str]) {
 }
 
 #[test]
-fn a_made_tree() {
+fn a_node_boots_from_its_own_root_tree_and_sees_only_shared_host_paths() {
     let dir = tempfile::tempdir().unwrap();
     let tree = dir.path().join("tree");
     make_tree(&tree, &["sh", "cat", "mkdir", "dd"]);
@@ -107,7 +107,7 @@ fn a_made_tree() {
 /// One tree for every node without its own, as with `LAB_ROOT`, including its
 /// installed packages.
 #[test]
-fn a_tree_for_the_lab() {
+fn a_lab_wide_root_tree_is_used_and_must_have_the_required_packages() {
     let dir = tempfile::tempdir().unwrap();
     let tree = dir.path().join("tree");
     make_tree(&tree, &["cat", "mkdir"]);
@@ -140,7 +140,7 @@ fn a_tree_for_the_lab() {
 /// A Debian 13 made by mmdebstrap, on any host.
 #[test]
 #[ignore = "deep: fetches a distribution; needs root and mmdebstrap"]
-fn deep_a_debian_made_by_mmdebstrap() {
+fn deep_a_node_boots_from_a_debian_13_tree_made_by_mmdebstrap() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let tree = dir.path().join("debian");
     let made = Command::new("mmdebstrap")
@@ -185,7 +185,7 @@ fn deep_a_debian_made_by_mmdebstrap() {
 }
 
 #[test]
-fn modules_behind_a_relative_link() {
+fn modules_load_from_a_directory_behind_a_relative_symlink() {
     let builder = || Lab::builder().name("link").node("node1", |n| n);
     let Some(lab) = builder().start_for_test() else {
         return;

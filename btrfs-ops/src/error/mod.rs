@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_below_a_readers_error_is_not_lost() {
+    fn a_wrapped_reader_error_keeps_its_source() {
         #[derive(Debug, thiserror::Error)]
         #[error("the connection broke")]
         struct Broke(#[source] std::num::ParseIntError);

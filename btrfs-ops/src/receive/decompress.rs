@@ -93,7 +93,7 @@ mod tests {
     use std::io::Write;
 
     #[test]
-    fn zlib_with_the_zeros_of_an_extent() {
+    fn zlib_data_padded_to_a_block_decompresses_and_short_output_is_zero_filled() {
         let content: Vec<u8> = (0..9000u32).map(|i| (i / 100) as u8).collect();
         let mut encoder = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::fast());
         encoder.write_all(&content).unwrap();
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_of_zstd_cannot_fill_the_memory() {
+    fn a_zstd_frame_cannot_exhaust_memory() {
         // A window of 1 TiB, and blocks of 128 KiB of one byte each.
         let frame = |blocks: usize| {
             let mut frame = b"\x28\xb5\x2f\xfd\x00\xf0".to_vec();
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn wild_input_is_refused() {
+    fn malformed_compressed_data_is_refused_without_a_panic() {
         assert!(decompress(1, b"", 4 << 20).is_err());
         assert!(decompress(9, b"", 4).is_err());
         // Every short input, and every length that an LZO header can contain.

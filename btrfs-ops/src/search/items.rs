@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_carry() {
+    fn the_next_key_carries_from_offset_to_type_to_objectid() {
         let key = Key {
             objectid: 256,
             kind: 132,
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_results_are_refused() {
+    fn truncated_search_results_are_refused() {
         let mut bytes = Vec::new();
         bytes.extend(9u64.to_ne_bytes()); // transid
         bytes.extend(256u64.to_ne_bytes());
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn root_items_of_both_lengths() {
+    fn root_items_are_parsed_in_the_old_and_the_current_format() {
         let mut data = vec![0u8; 439];
         data[160..168].copy_from_slice(&42u64.to_le_bytes());
         data[208..216].copy_from_slice(&1u64.to_le_bytes());

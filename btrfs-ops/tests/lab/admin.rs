@@ -15,18 +15,18 @@ use btrfs_ops::{
 use crate::common::{self, DEVICE, Store, as_nobody, run, until};
 
 #[test]
-fn on_a_node() {
+fn administration_and_group_snapshot_tests_pass_on_a_node() {
     common::run_on_node(
         "btrfs-admin",
         &["1G"],
         &[
-            "admin::resizing",
-            "admin::maintenance",
-            "admin::quotas",
-            "admin::health",
-            "group::groups",
-            "group::nested",
-            "group::exchanged",
+            "admin::resize_grows_and_shrinks_the_file_system_and_refuses_impossible_sizes",
+            "admin::default_subvolume_scrub_and_balance_calls_work_or_report_why_not",
+            "admin::qgroups_are_created_assigned_and_limited_and_match_btrfs_progs",
+            "admin::the_health_probe_reports_damaged_data_and_a_read_only_remount",
+            "group::a_group_snapshot_creates_all_members_or_none_and_always_thaws",
+            "group::nested_snapshot_and_delete_include_every_subvolume_below",
+            "group::exchange_swaps_two_subvolumes_and_open_files_keep_their_content",
         ],
     );
 }
@@ -45,7 +45,7 @@ fn number(store: &Store, key: &str) -> u64 {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn resizing() {
+fn resize_grows_and_shrinks_the_file_system_and_refuses_impossible_sizes() {
     let store = Store::new("resize", &["-b", "300M"], "");
     let root = store.root();
     let whole = File::open(DEVICE).unwrap();
@@ -89,19 +89,19 @@ fn resizing() {
     assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}");
     assert_eq!(space(&root).unwrap().total, size, "as before");
     drop(root);
-    as_nobody("admin::nobody_resizes");
+    as_nobody("admin::resize_by_an_unprivileged_user_is_refused");
 }
 
 #[test]
 #[ignore = "runs inside a node, as nobody"]
-fn nobody_resizes() {
+fn resize_by_an_unprivileged_user_is_refused() {
     let error = resize(File::open("/mnt/resize").unwrap(), 1, Size::Max).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Permission, "{error}");
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn maintenance() {
+fn default_subvolume_scrub_and_balance_calls_work_or_report_why_not() {
     let store = Store::new("maintain", &[], "");
     let root = store.root();
     // The default subvolume, as btrfs-progs sees it.
@@ -153,7 +153,7 @@ fn maintenance() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn quotas() {
+fn qgroups_are_created_assigned_and_limited_and_match_btrfs_progs() {
     let store = Store::new("quota", &[], "");
     let root = store.root();
     assert_eq!(qgroups(&root).unwrap(), None);
@@ -244,7 +244,7 @@ fn quotas() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn health() {
+fn the_health_probe_reports_damaged_data_and_a_read_only_remount() {
     let mut store = Store::new("health", &[], "");
     let root = store.root();
     let marker = b"find this block of content on the device".repeat(2000);

@@ -48,17 +48,17 @@ const DAYS: [&str; 7] = [
 
 /// In a node of its own, because it sets the clock.
 #[test]
-fn on_a_node() {
+fn the_retention_comparison_with_btrbk_passes_on_a_node() {
     run_on_node(
         "btrfs-ops-calendar",
         &["256M"],
-        &["calendar::keeps_what_btrbk_keeps"],
+        &["calendar::calendar_schedules_keep_the_same_snapshots_as_btrbk"],
     );
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn keeps_what_btrbk_keeps() {
+fn calendar_schedules_keep_the_same_snapshots_as_btrbk() {
     let store = Store::new("calendar", &[], "");
     let source = store.path.join("source");
     Subvolume::create_path(&source).unwrap();

@@ -48,7 +48,7 @@ const CALLS: [(&str, Call); 7] = [
 
 #[test]
 #[ignore = "runs inside a node"]
-fn are_kept_while_io_is_suspended() {
+fn calls_return_by_their_deadline_while_io_is_suspended() {
     // A loop device suspends I/O while the file system below it is frozen.
     let below = Store::new("below", &[], "");
     let image = below.path.join("image");

@@ -17,7 +17,7 @@ use crate::common::{SECOND, Store, run};
 
 #[test]
 #[ignore = "runs inside a node"]
-fn table() {
+fn each_kernel_errno_maps_to_its_error_kind_and_message() {
     let store = Store::new("errnos", &["-b", "300M"], "");
     let other = Store::on(SECOND, "other", &["--mixed", "-b", "64M"], "");
     let (root, elsewhere) = (store.root(), other.root());

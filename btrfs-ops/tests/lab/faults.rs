@@ -25,7 +25,7 @@ const AT: &str = "/mnt/failing";
 const MARKER: &[u8] = b"a block of content that will not be read again. ";
 
 #[test]
-fn on_a_node() {
+fn disk_faults_and_full_disks_give_clear_errors_and_damage_no_data() {
     let lab = Lab::builder()
         .name("btrfs-faults")
         .packages(["btrfs-progs"])
@@ -39,27 +39,27 @@ fn on_a_node() {
             .unwrap();
     };
     let disk = node.disk(0);
-    step("prepare");
+    step("setup_creates_and_mounts_a_file_system_with_uncached_data");
     disk.inject(DiskFault::FailWrites).unwrap();
-    step("writes_fail");
+    step("failing_writes_give_a_device_error_and_a_read_only_alarm");
     disk.heal().unwrap();
-    step("as_before");
-    step("prepare");
+    step("after_the_disk_is_healed_the_file_system_is_consistent_and_unchanged");
+    step("setup_creates_and_mounts_a_file_system_with_uncached_data");
     disk.inject(DiskFault::Fail).unwrap();
-    step("all_fails");
+    step("failing_reads_and_writes_make_open_receive_and_snapshot_fail");
     disk.heal().unwrap();
-    step("as_before");
-    step("prepare");
+    step("after_the_disk_is_healed_the_file_system_is_consistent_and_unchanged");
+    step("setup_creates_and_mounts_a_file_system_with_uncached_data");
     let image = fs::read(node.disk_path(0)).unwrap();
     let mut blocks = image.chunks(4096);
     let bad = blocks.position(|block| block.starts_with(MARKER)).unwrap() as u64 * 4096;
     disk.inject_at(bad..bad + 4096, DiskFault::Fail).unwrap();
-    step("a_block_fails");
+    step("an_unreadable_block_fails_the_send_and_leaves_no_partial_receive");
     disk.heal().unwrap();
-    step("as_before");
-    step("metadata_is_full");
-    step("data_is_full");
-    step("read_only");
+    step("after_the_disk_is_healed_the_file_system_is_consistent_and_unchanged");
+    step("full_metadata_fails_changes_until_a_deletion_frees_space");
+    step("full_data_space_fails_a_receive_but_allows_snapshot_and_delete");
+    step("a_read_only_mount_refuses_every_change_and_still_lists");
 }
 
 fn mount_it(device: &str, flags: MsFlags) -> Subvolume {
@@ -76,7 +76,7 @@ fn at(name: &str) -> std::path::PathBuf {
 /// subvolume.
 #[test]
 #[ignore = "runs inside a node"]
-fn prepare() {
+fn setup_creates_and_mounts_a_file_system_with_uncached_data() {
     run(Command::new("mkfs.btrfs").args(["-q", "-f", DEVICE]));
     let root = mount_it(DEVICE, MsFlags::empty());
     let sub = Subvolume::create(&root, "sub").unwrap();
@@ -111,7 +111,7 @@ fn says_that_it_failed(error: &Error, what: &str) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn writes_fail() {
+fn failing_writes_give_a_device_error_and_a_read_only_alarm() {
     let root = Subvolume::open(AT).unwrap();
     let sub = Subvolume::open(at("sub")).unwrap();
     let frozen = Subvolume::open(at("frozen")).unwrap();
@@ -167,7 +167,7 @@ fn writes_fail() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn all_fails() {
+fn failing_reads_and_writes_make_open_receive_and_snapshot_fail() {
     let root = Subvolume::open(AT).unwrap();
     fs::write("/proc/sys/vm/drop_caches", "3").unwrap();
     let error = Subvolume::open(at("frozen")).unwrap_err();
@@ -181,7 +181,7 @@ fn all_fails() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn a_block_fails() {
+fn an_unreadable_block_fails_the_send_and_leaves_no_partial_receive() {
     let frozen = Subvolume::open(at("frozen")).unwrap();
     let mut probe = HealthProbe::new(AT).unwrap();
     // If data cannot be read, the stream fails instead of ending.
@@ -207,7 +207,7 @@ fn a_block_fails() {
 /// Healed, and mounted again.
 #[test]
 #[ignore = "runs inside a node"]
-fn as_before() {
+fn after_the_disk_is_healed_the_file_system_is_consistent_and_unchanged() {
     run(Command::new("btrfs").args(["check", "--readonly", DEVICE]));
     let root = mount_it(DEVICE, MsFlags::empty());
     assert_eq!(list(&root, Scope::Below).unwrap().subvolumes.len(), 3);
@@ -259,7 +259,7 @@ fn stream_of(files: usize, size: usize) -> Vec<u8> {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn metadata_is_full() {
+fn full_metadata_fails_changes_until_a_deletion_frees_space() {
     let stream = stream_of(2000, 1500);
     let store = Store::new("full", &[], "");
     let root = store.root();
@@ -323,7 +323,7 @@ fn metadata_is_full() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn data_is_full() {
+fn full_data_space_fails_a_receive_but_allows_snapshot_and_delete() {
     let stream = stream_of(40, 1 << 20);
     let store = Store::new("full", &[], "");
     let root = store.root();
@@ -348,8 +348,8 @@ fn data_is_full() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn read_only() {
-    prepare();
+fn a_read_only_mount_refuses_every_change_and_still_lists() {
+    setup_creates_and_mounts_a_file_system_with_uncached_data();
     umount(AT).unwrap();
     let root = mount_it(DEVICE, MsFlags::MS_RDONLY);
     let sub = Subvolume::open(at("sub")).unwrap();

@@ -41,7 +41,7 @@ impl Freeze for Freezer {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn groups() {
+fn a_group_snapshot_creates_all_members_or_none_and_always_thaws() {
     let store = Store::new("group", &[], "");
     let root = store.root();
     let sources: Vec<_> = (0..4)
@@ -108,7 +108,7 @@ fn groups() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn nested() {
+fn nested_snapshot_and_delete_include_every_subvolume_below() {
     let store = Store::new("nested", &[], "");
     let root = store.root();
     let app = Subvolume::create(&root, "app").unwrap();
@@ -176,7 +176,7 @@ fn nested() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn exchanged() {
+fn exchange_swaps_two_subvolumes_and_open_files_keep_their_content() {
     let store = Store::new("exchange", &[], "");
     let root = store.root();
     let running = Subvolume::create(&root, "running").unwrap();

@@ -39,7 +39,7 @@ fn p(path: &'static str) -> &'static Path {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn ways_out() {
+fn a_hostile_stream_changes_nothing_outside_the_received_subvolume() {
     let store = Store::new("hostile", &[], "");
     let root = store.root();
     // Must not change.

@@ -39,33 +39,37 @@ use nix::mount::{MsFlags, mount, umount};
 use oracle::{assert_as_libbtrfsutil, prepare_libbtrfsutil};
 
 #[test]
-fn on_a_node() {
+fn subvolume_and_file_system_tests_pass_on_a_node() {
     common::run_on_node(
         "btrfs-ops",
         &["1G", "64M"],
         &[
-            "life_cycle",
-            "wrong_names_and_places",
+            "subvolumes_are_created_snapshotted_and_deleted_as_btrfs_progs_shows",
+            "invalid_names_and_targets_are_refused_with_their_error_kind",
             "listing_equals_btrfs_progs",
-            "without_privileges",
-            "mounted_elsewhere",
-            "without_proc",
-            "in_a_chroot",
-            "by_one_id",
-            "received_uuid",
-            "file_system",
-            "full_and_read_only",
-            "deadlines::are_kept_while_io_is_suspended",
-            "errnos::table",
-            "oracle::system_calls",
+            "an_unprivileged_user_can_list_and_deletes_only_with_the_mount_option",
+            "deleting_a_subvolume_mounted_in_any_namespace_is_refused_unless_forced",
+            "the_deletion_test_passes_in_a_mount_namespace_without_proc",
+            "the_deletion_test_passes_in_a_chroot",
+            "a_subvolume_id_gives_the_path_state_and_nested_subvolumes",
+            "received_uuid_is_kept_by_read_only_snapshots_and_cleared_on_request",
+            "file_system_info_label_and_space_match_btrfs_progs",
+            "a_full_or_read_only_file_system_refuses_changes_with_its_error_kind",
+            "deadlines::calls_return_by_their_deadline_while_io_is_suspended",
+            "errnos::each_kernel_errno_maps_to_its_error_kind_and_message",
+            "oracle::each_operation_stays_within_its_number_of_system_calls",
         ],
     );
 }
 
 #[test]
 #[ignore = "deep: ten thousand subvolumes"]
-fn deep_listing_on_a_node() {
-    common::run_deep_on_node("btrfs-listing", &["2G"], &["ten_thousand"]);
+fn deep_ten_thousand_subvolumes_are_listed_correctly_on_a_node() {
+    common::run_deep_on_node(
+        "btrfs-listing",
+        &["2G"],
+        &["ten_thousand_subvolumes_are_listed_as_by_btrfs_progs_and_libbtrfsutil"],
+    );
 }
 
 fn assert_info_is_as_shown(subvolume: &Subvolume, path: &Path) {
@@ -101,7 +105,7 @@ fn assert_info_is_as_shown(subvolume: &Subvolume, path: &Path) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn life_cycle() {
+fn subvolumes_are_created_snapshotted_and_deleted_as_btrfs_progs_shows() {
     let store = Store::new("life", &[], "");
     let root = store.root();
     assert_eq!(root.id().unwrap(), SubvolId::TOP_LEVEL);
@@ -233,7 +237,7 @@ fn life_cycle() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn wrong_names_and_places() {
+fn invalid_names_and_targets_are_refused_with_their_error_kind() {
     let store = Store::new("wrong", &[], "");
     let root = store.root();
     let long = "x".repeat(256);
@@ -362,7 +366,7 @@ fn wrong_names_and_places() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn ten_thousand() {
+fn ten_thousand_subvolumes_are_listed_as_by_btrfs_progs_and_libbtrfsutil() {
     let store = Store::new("many", &[], "");
     let root = store.root();
     for directory in 0..100 {
@@ -382,12 +386,12 @@ fn ten_thousand() {
     assert_eq!(walked.subvolumes, listing.subvolumes);
     prepare_libbtrfsutil();
     assert_as_libbtrfsutil(&listing, &store.path);
-    as_nobody("ten_thousand_by_nobody");
+    as_nobody("an_unprivileged_user_lists_ten_thousand_subvolumes_by_walking");
 }
 
 #[test]
 #[ignore = "runs inside a node, as nobody"]
-fn ten_thousand_by_nobody() {
+fn an_unprivileged_user_lists_ten_thousand_subvolumes_by_walking() {
     let path = Path::new("/mnt/many");
     let listing = list(Subvolume::open(path).unwrap(), Scope::Below).unwrap();
     assert_eq!(
@@ -556,7 +560,7 @@ fn listing_equals_btrfs_progs() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn without_privileges() {
+fn an_unprivileged_user_can_list_and_deletes_only_with_the_mount_option() {
     let mut store = Store::new("nobody", &[], "");
     let root = store.root();
     let theirs = Subvolume::create(&root, "theirs").unwrap();
@@ -571,17 +575,17 @@ fn without_privileges() {
     fs::create_dir(store.path.join("open")).unwrap();
     fs::set_permissions(store.path.join("open"), fs::Permissions::from_mode(0o777)).unwrap();
     drop((root, theirs, hidden));
-    as_nobody("nobody_by_default");
+    as_nobody("an_unprivileged_user_lists_reachable_subvolumes_and_cannot_delete");
     // The option belongs to the superblock, so only the first mount can set it.
     let path = store.mounts.pop().unwrap();
     umount(&path).unwrap();
     store.mount(&path, "user_subvol_rm_allowed");
-    as_nobody("nobody_may_delete");
+    as_nobody("user_subvol_rm_allowed_lets_a_user_delete_only_own_subvolumes");
 }
 
 #[test]
 #[ignore = "runs inside a node, as nobody"]
-fn nobody_by_default() {
+fn an_unprivileged_user_lists_reachable_subvolumes_and_cannot_delete() {
     let path = Path::new("/mnt/nobody");
     let root = Subvolume::open(path).unwrap();
     let listing = list(&root, Scope::Below).unwrap();
@@ -648,7 +652,7 @@ fn nobody_by_default() {
 
 #[test]
 #[ignore = "runs inside a node, as nobody"]
-fn nobody_may_delete() {
+fn user_subvol_rm_allowed_lets_a_user_delete_only_own_subvolumes() {
     let open = File::open("/mnt/nobody/open").unwrap();
     assert_eq!(
         delete(&open, "frozen", &DeleteOptions::new())
@@ -696,7 +700,7 @@ fn nobody_may_delete() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn mounted_elsewhere() {
+fn deleting_a_subvolume_mounted_in_any_namespace_is_refused_unless_forced() {
     let mut store = Store::new("guard", &[], "");
     let root = store.root();
     Subvolume::create(&root, "one").unwrap();
@@ -788,19 +792,19 @@ fn by_shell(script: &str, test: &str) {
 // Fault 54: `/proc` is missing when a subvolume should be deleted | unmounted | a special error, and nothing is deleted
 #[test]
 #[ignore = "runs inside a node"]
-fn without_proc() {
+fn the_deletion_test_passes_in_a_mount_namespace_without_proc() {
     let store = Store::new("noproc", &[], "");
     Subvolume::create(store.root(), "one").unwrap();
     by_shell(
         r#"exec unshare --mount sh -ec 'mount --make-rprivate /; mount -t tmpfs none /proc; exec "$@"' sh "$@""#,
-        "without_proc_inside",
+        "without_proc_delete_and_receive_fail_unless_the_mount_check_is_skipped",
     );
     assert!(!store.path.join("one").exists(), "deleted there");
 }
 
 #[test]
 #[ignore = "runs inside a node, without /proc"]
-fn without_proc_inside() {
+fn without_proc_delete_and_receive_fail_unless_the_mount_check_is_skipped() {
     assert!(!Path::new("/proc/self").exists());
     let root = Subvolume::open("/mnt/noproc").unwrap();
     let one = || Subvolume::open("/mnt/noproc/one").unwrap();
@@ -829,7 +833,7 @@ fn without_proc_inside() {
 // Fault 54
 #[test]
 #[ignore = "runs inside a node"]
-fn in_a_chroot() {
+fn the_deletion_test_passes_in_a_chroot() {
     let mut store = Store::new("chroot", &[], "");
     let jail = store.path.join("jail");
     fs::create_dir(&jail).unwrap();
@@ -843,13 +847,13 @@ fn in_a_chroot() {
          touch program; mount --bind $1 program; shift
          chroot . /program \"$@\" || failed=1
          umount program; umount proc; umount host; exit ${failed:-0}",
-        "in_a_chroot_inside",
+        "in_a_chroot_deleting_a_subvolume_mounted_outside_is_refused",
     );
 }
 
 #[test]
 #[ignore = "runs inside a node, in a chroot"]
-fn in_a_chroot_inside() {
+fn in_a_chroot_deleting_a_subvolume_mounted_outside_is_refused() {
     let root = File::open("/").unwrap();
     let id = |path: &str| Subvolume::open(path).unwrap().id().unwrap();
     let two = id("/two");
@@ -873,7 +877,7 @@ fn in_a_chroot_inside() {
 /// All functions that take an id.
 #[test]
 #[ignore = "runs inside a node"]
-fn by_one_id() {
+fn a_subvolume_id_gives_the_path_state_and_nested_subvolumes() {
     let mut store = Store::new("ids", &[], "");
     let root = store.root();
     let app = Subvolume::create(&root, "app").unwrap();
@@ -957,7 +961,7 @@ fn by_one_id() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn received_uuid() {
+fn received_uuid_is_kept_by_read_only_snapshots_and_cleared_on_request() {
     let store = Store::new("received", &[], "");
     let root = store.root();
     let source = Subvolume::create(&root, "source").unwrap();
@@ -1011,7 +1015,7 @@ fn received_uuid() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn file_system() {
+fn file_system_info_label_and_space_match_btrfs_progs() {
     let fsid = "0f8a1b2c-3d4e-4f60-8182-93a4b5c6d7e8";
     let store = Store::new("fs", &["-L", "store one", "-U", fsid], "");
     let root = store.root();
@@ -1116,7 +1120,7 @@ fn file_system() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn full_and_read_only() {
+fn a_full_or_read_only_file_system_refuses_changes_with_its_error_kind() {
     // Data and metadata share their space, so a large file fills both.
     let mut store = Store::new("full", &["--mixed", "-b", "64M"], "");
     let root = store.root();

@@ -98,7 +98,7 @@ const CALLS: &str = "/run/calls";
 /// Counts system calls by strace.
 #[test]
 #[ignore = "runs inside a node"]
-fn system_calls() {
+fn each_operation_stays_within_its_number_of_system_calls() {
     let store = Store::new("calls", &[], "");
     let root = store.root();
     Subvolume::create(&root, "sub").unwrap();
@@ -106,7 +106,11 @@ fn system_calls() {
     run(Command::new("strace")
         .args(["-f", "-o", CALLS])
         .arg(exe)
-        .args(["--exact", "oracle::calls", "--include-ignored"]));
+        .args([
+            "--exact",
+            "oracle::workload_for_strace_runs_each_counted_operation_once",
+            "--include-ignored",
+        ]));
     let text = fs::read_to_string(CALLS).unwrap();
     // The thread's request for its parent's id marks the steps.
     let marked = text
@@ -147,7 +151,7 @@ fn system_calls() {
 
 #[test]
 #[ignore = "runs inside a node, under strace"]
-fn calls() {
+fn workload_for_strace_runs_each_counted_operation_once() {
     let path = Path::new("/mnt/calls");
     let root = Subvolume::open(path).unwrap();
     let sub = Subvolume::open(path.join("sub")).unwrap();

@@ -22,13 +22,13 @@ const STORE: &str = "/mnt/power";
 const MANY: u32 = 400;
 
 #[test]
-fn on_a_node() {
+fn acknowledged_operations_survive_a_power_cut() {
     cuts(1..3);
 }
 
 #[test]
 #[ignore = "deep: many power cuts"]
-fn deep_power_cuts() {
+fn deep_acknowledged_operations_survive_twenty_power_cuts() {
     cuts(100..120);
 }
 
@@ -44,12 +44,15 @@ fn cuts(seeds: std::ops::Range<u64>) {
         let acknowledged = work_until_the_cut(&node, seed);
         eprintln!("seed {seed}: acknowledged {acknowledged:?}");
         node.boot().unwrap();
-        node.run_test_with("power::look", |command| {
-            let told = acknowledged.iter().fold(command, |command, (what, count)| {
-                command.env(what, count.to_string())
-            });
-            told.deadline(DEADLINE)
-        })
+        node.run_test_with(
+            "power::after_the_power_cut_every_acknowledged_operation_is_on_disk",
+            |command| {
+                let told = acknowledged.iter().fold(command, |command, (what, count)| {
+                    command.env(what, count.to_string())
+                });
+                told.deadline(DEADLINE)
+            },
+        )
         .unwrap();
     }
 }
@@ -57,7 +60,12 @@ fn cuts(seeds: std::ops::Range<u64>) {
 /// How often each operation was acknowledged before the power failure.
 fn work_until_the_cut(node: &Node, seed: u64) -> BTreeMap<String, u32> {
     let exe = std::env::current_exe().unwrap();
-    let arguments = ["--exact", "power::work", "--include-ignored", "--nocapture"];
+    let arguments = [
+        "--exact",
+        "power::workload_prints_each_acknowledged_operation_until_the_power_cut",
+        "--include-ignored",
+        "--nocapture",
+    ];
     let command = uml_lab::Command::new(exe)
         .args(arguments)
         .deadline(DEADLINE);
@@ -127,7 +135,7 @@ fn mount_store() -> Subvolume {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn work() {
+fn workload_prints_each_acknowledged_operation_until_the_power_cut() {
     run(Command::new("mkfs.btrfs").args(["-q", "-f", DEVICE]));
     let root = mount_store();
     let source = Subvolume::create(&root, "source").unwrap();
@@ -167,7 +175,7 @@ fn work() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn look() {
+fn after_the_power_cut_every_acknowledged_operation_is_on_disk() {
     let acknowledged =
         |what: &str| -> u32 { std::env::var(what).map_or(0, |count| count.parse().unwrap()) };
     // btrfs-progs also finds no error on the disk.

@@ -20,37 +20,40 @@ use crate::common::{self, SECOND, Store, THIRD, run};
 use crate::tree::{Tree, assert_same, assert_same_as_theirs};
 
 #[test]
-fn on_a_node() {
+fn send_and_receive_tests_pass_on_a_node() {
     common::run_on_node(
         "btrfs-streams",
         &["1G", "1G", "1G"],
         &[
-            "streams::chains_equal_btrfs_receive",
-            "streams::interruptions",
-            "streams::parents",
-            "streams::sending",
-            "hostile::ways_out",
+            "streams::incremental_chains_are_received_as_by_btrfs_receive",
+            "streams::a_receive_interrupted_at_sampled_commands_resumes_or_leaves_nothing",
+            "streams::an_incremental_receive_needs_an_unchanged_parent_on_the_target",
+            "streams::send_estimates_its_size_counts_progress_and_reports_failures",
+            "hostile::a_hostile_stream_changes_nothing_outside_the_received_subvolume",
         ],
     );
 }
 
 #[test]
 #[ignore = "deep: many chains of twenty snapshots"]
-fn deep_chains_on_a_node() {
+fn deep_long_incremental_chains_are_received_as_by_btrfs_receive() {
     common::run_deep_on_node(
         "btrfs-chains",
         &["4G", "4G", "4G"],
-        &["streams::long_chains_equal_btrfs_receive"],
+        &["streams::long_incremental_chains_are_received_as_by_btrfs_receive"],
     );
 }
 
 #[test]
 #[ignore = "deep: cut at every command, changed at every byte"]
-fn deep_interruptions_on_a_node() {
+fn deep_every_interrupted_or_altered_stream_is_received_safely() {
     common::run_deep_on_node(
         "btrfs-cuts",
         &["2G", "2G", "2G"],
-        &["streams::every_interruption", "streams::every_changed_byte"],
+        &[
+            "streams::a_receive_interrupted_at_every_command_resumes_or_leaves_nothing",
+            "streams::a_stream_altered_at_any_byte_changes_nothing_outside_its_subvolume",
+        ],
     );
 }
 
@@ -205,7 +208,7 @@ fn chain(seed: u64, snapshots: usize, changes: usize) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn chains_equal_btrfs_receive() {
+fn incremental_chains_are_received_as_by_btrfs_receive() {
     for seed in 0..3 {
         chain(seed, 2, 25);
     }
@@ -213,7 +216,7 @@ fn chains_equal_btrfs_receive() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn long_chains_equal_btrfs_receive() {
+fn long_incremental_chains_are_received_as_by_btrfs_receive() {
     let seeds = std::env::var(common::SEEDS).unwrap_or_default();
     let seeds = match seeds.split_once("..") {
         Some((from, to)) => from.parse().unwrap()..to.parse().unwrap(),
@@ -374,23 +377,23 @@ fn interrupt(step: usize) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn interruptions() {
+fn a_receive_interrupted_at_sampled_commands_resumes_or_leaves_nothing() {
     interrupt(37);
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn every_interruption() {
+fn a_receive_interrupted_at_every_command_resumes_or_leaves_nothing() {
     interrupt(1);
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn every_changed_byte() {
+fn a_stream_altered_at_any_byte_changes_nothing_outside_its_subvolume() {
     let exe = std::env::current_exe().unwrap();
     let arguments = [
         "--exact",
-        "hostile::ways_out",
+        "hostile::a_hostile_stream_changes_nothing_outside_the_received_subvolume",
         "--include-ignored",
         "--nocapture",
     ];
@@ -412,7 +415,7 @@ fn infos(store: &Store) -> Vec<SubvolumeInfo> {
 // Fault 52
 #[test]
 #[ignore = "runs inside a node"]
-fn parents() {
+fn an_incremental_receive_needs_an_unchanged_parent_on_the_target() {
     let source = Store::new("source", &[], "");
     let mut ours = Store::on(SECOND, "ours", &[], "");
     let root = source.root();
@@ -561,7 +564,7 @@ fn parents() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn sending() {
+fn send_estimates_its_size_counts_progress_and_reports_failures() {
     let source = Store::new("source", &[], "");
     let root = source.root();
     let work = Subvolume::create(&root, "work").unwrap();

@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_families_round_trip() {
+    fn ipv4_and_ipv6_addresses_round_trip_through_text_and_wire_format() {
         for text in [
             "ipv4:10.77.0.1:7000",
             "ipv6:[fd77::1]:7001",
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_kept() {
+    fn an_unrecognised_wire_address_is_kept_as_raw_bytes() {
         for wire in [
             &[][..],
             &[1],

@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn relations() {
+    fn generation_uuids_tell_same_newer_split_brain_and_unrelated_data_apart() {
         let new = generations(4, 0, &[]);
         let old = generations(0x10, 0, &[0x8]);
         for (ours, theirs, relation) in [
@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn promotion() {
+    fn promotion_needs_current_data_on_every_volume_and_no_primary_peer() {
         use DiskState::{Diskless, Inconsistent, UpToDate};
         let alone = resource(Role::Secondary, &[UpToDate, UpToDate]);
         assert!(alone.may_promote());
@@ -576,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn demotion() {
+    fn demoting_a_primary_is_safe_only_with_an_up_to_date_peer() {
         use DiskState::{Inconsistent, UpToDate};
         let alone = resource(Role::Primary, &[UpToDate]);
         assert_eq!(alone.demotion_risks(), [DemotionRisk::NoPeer]);
@@ -596,7 +596,7 @@ mod tests {
     }
 
     #[test]
-    fn every_obstacle_is_named() {
+    fn every_promotion_obstacle_is_listed_with_its_message() {
         let mut r = with_peer(
             resource(
                 Role::Primary,
@@ -636,7 +636,7 @@ mod tests {
     /// data to offer. 8.4 does not report that, so there it counts. The state
     /// of another volume does not matter.
     #[test]
-    fn who_offers_data() {
+    fn a_diskless_node_may_promote_only_with_a_stable_up_to_date_peer() {
         let mut r = with_peer(
             resource(Role::Secondary, &[DiskState::Diskless]),
             Role::Secondary,
@@ -663,7 +663,7 @@ mod tests {
     }
 
     #[test]
-    fn scores() {
+    fn the_promotion_score_ranks_local_disks_then_up_to_date_copies() {
         use DiskState::{Consistent, Diskless, Failed, Inconsistent, Outdated, UpToDate};
         let score = |here: &[DiskState], there: DiskState| {
             with_peer(resource(Role::Secondary, here), Role::Secondary, there).promotion_score()
@@ -692,7 +692,7 @@ mod tests {
     }
 
     #[test]
-    fn every_risk_is_named() {
+    fn every_demotion_risk_is_listed_with_its_message() {
         let mut r = with_peer(
             resource(Role::Primary, &[DiskState::UpToDate; 3]),
             Role::Secondary,
@@ -741,7 +741,7 @@ mod tests {
 
     /// One peer that can take over is enough, and a diskless client cannot.
     #[test]
-    fn demotion_beside_several_peers() {
+    fn one_up_to_date_peer_of_several_makes_demotion_safe() {
         use DiskState::{Diskless, Inconsistent, UpToDate};
         let peers = |states: &[(DiskState, bool)]| {
             let mut r = resource(Role::Primary, &[UpToDate]);
@@ -775,7 +775,7 @@ mod tests {
     }
 
     #[test]
-    fn generations_of_a_volume() {
+    fn generations_take_the_bitmap_uuid_from_the_peer_or_else_from_the_device() {
         let mut r = with_generations(0x20, 0x10, &[8]);
         let volume = VolumeNumber(0);
         assert_eq!(r.generations(volume), Some(generations(0x20, 0x10, &[8])));
@@ -789,7 +789,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_that_have_parted() {
+    fn split_brain_lists_only_volumes_whose_generations_diverged() {
         let ours = with_generations(0x20, 0x10, &[]);
         let parted = with_generations(0x30, 0x10, &[]);
         assert_eq!(split_brain(&ours, &parted), [VolumeNumber(0)]);
@@ -807,7 +807,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_of_every_state() {
+    fn progress_is_reported_only_during_resync_or_verify() {
         use ReplicationState as R;
         let mut peer = PeerDevice::new(VolumeNumber(0));
         peer.statistics.out_of_sync = Sectors(300);
@@ -839,7 +839,7 @@ mod tests {
     }
 
     #[test]
-    fn percents_and_paces() {
+    fn resync_percent_and_rate_handle_zero_missing_and_growing_amounts() {
         let progress = |left, total: Option<u64>| ResyncProgress {
             left: Sectors(left),
             total: total.map(Sectors),
@@ -869,7 +869,7 @@ mod tests {
     }
 
     #[test]
-    fn remaining_time() {
+    fn remaining_resync_time_comes_from_the_kernels_rate_or_two_readings() {
         let mut peer = PeerDevice::new(VolumeNumber(0));
         assert_eq!(peer.progress(), None);
         peer.replication = ReplicationState::SyncTarget;
@@ -894,7 +894,7 @@ mod tests {
     proptest! {
         /// The relation seen from the other node is always the opposite one.
         #[test]
-        fn a_relation_has_two_sides(
+        fn the_generation_relation_is_mirrored_when_the_sides_are_swapped(
             a in (1u64..12, 0u64..12, proptest::collection::vec(1u64..12, 0..3)),
             b in (1u64..12, 0u64..12, proptest::collection::vec(1u64..12, 0..3)),
         ) {
@@ -909,7 +909,7 @@ mod tests {
         }
 
         #[test]
-        fn no_numbers_break_the_pace(left: u64, millis: u64, done: u64) {
+        fn the_resync_rate_does_not_panic_for_any_numbers(left: u64, millis: u64, done: u64) {
             let _ = pace(Sectors(left), Some((millis, Sectors(done))));
         }
     }

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn differences_go_from_the_inside_out_and_come_from_the_outside_in() {
+    fn a_difference_creates_parents_first_and_destroys_children_first() {
         let (empty, early, late) = (State::empty(), state(false), state(true));
         assert_eq!(difference(&early, &early), []);
         assert_eq!(difference(&empty, &empty), []);

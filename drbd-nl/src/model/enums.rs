@@ -437,7 +437,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_and_numbers_round_trip() {
+    fn enum_values_round_trip_through_names_and_numbers() {
         for state in DiskState::ALL {
             assert_eq!(state.to_string().parse::<DiskState>().unwrap(), *state);
             for dialect in [Dialect::V84, Dialect::V9] {

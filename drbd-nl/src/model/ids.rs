@@ -365,7 +365,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_checked_once() {
+    fn empty_reserved_overlong_and_malformed_resource_names_are_refused() {
         assert!(ResourceName::new("r0").is_ok());
         assert!(ResourceName::new(&"x".repeat(127)).is_ok());
         for bad in ["", "all", "a b", "a/b", "a\n", "\u{7f}", &"x".repeat(128)] {
@@ -380,14 +380,14 @@ mod tests {
     }
 
     #[test]
-    fn secrets_do_not_show() {
+    fn a_secret_is_hidden_in_debug_and_display_output() {
         let secret = Secret::new("hunter2");
         assert!(!format!("{secret:?} {secret}").contains("hunter2"));
         assert_eq!(*secret.reveal(), "hunter2");
     }
 
     #[test]
-    fn text_shows_what_it_can() {
+    fn non_utf8_text_is_displayed_with_replacements_and_escapes() {
         let text = Text::from_bytes(b"a\xff\n");
         assert_eq!(text.to_string(), "a\u{fffd}\\n");
         assert_eq!(format!("{text:?}"), "\"a\\xff\\n\"");
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn uuids() {
+    fn a_zero_uuid_is_none_and_others_print_as_16_hex_digits() {
         assert_eq!(Uuid::from_wire(0), None);
         assert!(Uuid(5).is_just_created());
         assert_eq!(Uuid(0xAB).to_string(), "00000000000000AB");

@@ -413,7 +413,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn every_object_comes_changes_and_goes() {
+    fn events_create_change_and_destroy_every_kind_of_object() {
         let mut state = State::empty();
         for (late, action) in [(false, "Create"), (true, "Change")] {
             for (kind, object) in kinds("r0", late).into_iter().zip(OBJECTS) {
@@ -446,7 +446,7 @@ pub(super) mod tests {
     /// An event about a part of a missing object means that events were missed,
     /// unless the part is destroyed.
     #[test]
-    fn an_object_without_its_owner() {
+    fn a_change_event_for_an_object_without_its_parent_signals_lost_events() {
         for (kind, owner) in kinds("r0", false)
             .into_iter()
             .zip([false, true, true, true, true])
@@ -547,7 +547,7 @@ pub(super) mod tests {
     /// Any new value in an event makes exactly one change; no new value makes
     /// none.
     #[test]
-    fn any_news_is_a_change() {
+    fn an_event_yields_one_change_if_any_value_differs_and_none_otherwise() {
         let all = || (0..8).map(|n| [n & 1 != 0, n & 2 != 0, n & 4 != 0]);
         for (of, from, to) in
             (0..5).flat_map(|of| all().flat_map(move |from| all().map(move |to| (of, from, to))))
@@ -568,7 +568,7 @@ pub(super) mod tests {
     /// A connection keeps its name when an event does not give it. A part of a
     /// missing connection is reported as such, unless it is destroyed.
     #[test]
-    fn connections_and_what_is_over_them() {
+    fn a_connection_keeps_its_name_and_orphaned_paths_signal_lost_events() {
         let mut with = state(false);
         let mut nameless = kinds("r0", false)[2].clone();
         if let EventKind::Connection { name, .. } = &mut nameless {
@@ -588,7 +588,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_renamed_resource_is_found_and_in_order() {
+    fn a_renamed_resource_is_found_by_its_new_name_and_stays_sorted() {
         let mut state = state(false);
         for kind in kinds("r1", false) {
             state.apply(event(Action::Create, kind));

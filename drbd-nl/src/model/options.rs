@@ -889,7 +889,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_set_is_compared_as_the_default() {
+    fn an_unset_option_compares_equal_to_its_default() {
         let names = |a: &NetOptions, b: &NetOptions| -> Vec<_> {
             a.differing(b).map(|info| info.name).collect()
         };
@@ -929,7 +929,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_decides_the_number() {
+    fn an_options_attribute_number_and_availability_depend_on_the_dialect() {
         let options = NetOptions::new().max_buffers(8000u32);
         assert_eq!(bytes::<Little>(Dialect::V84, &options)[2], 14);
         assert_eq!(bytes::<Little>(Dialect::V9, &options)[2], 36);
@@ -944,7 +944,7 @@ mod tests {
     }
 
     #[test]
-    fn the_release_decides_what_is_there() {
+    fn an_option_is_refused_on_releases_that_lack_it() {
         let tls = NetOptions::new().tls(true);
         let check = |release: &str| tls.check(Dialect::V9, Release::parse(release));
         for release in ["9.1.18", "9.1.23", "9.2.6", "9.2.18", "9.3.0", "10.0.0"] {
@@ -963,7 +963,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_checked() {
+    fn option_values_out_of_range_are_refused() {
         for (given, good) in [(66u32, false), (67, true), (65_534, true), (65_535, false)] {
             let options = DiskOptions::new().al_extents(given);
             assert_eq!(options.check(Dialect::V84, None).is_ok(), good, "{given}");
@@ -980,7 +980,7 @@ mod tests {
 
     /// Each default is a valid value in its range, and is what is sent when the setting is reset.
     #[test]
-    fn leave_set_and_reset_are_three_things() {
+    fn reset_differs_from_unset_and_sends_the_options_default() {
         macro_rules! defaults {
             ($($name:ident)*) => {$(
                 for info in $name::INFO {
@@ -1014,7 +1014,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_by_name() {
+    fn options_set_by_name_parse_units_and_refuse_bad_values() {
         let mut disk = DiskOptions::new();
         for (name, value, shown) in [
             ("c-max-rate", "40M", "40960"),

@@ -692,7 +692,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_announced_is_read() {
+    fn encoded_events_decode_to_the_same_state() {
         for (dialect, set) in [Dialect::V84, Dialect::V9]
             .into_iter()
             .flat_map(|dialect| (0..=FLAGS).map(move |set| (dialect, set)))
@@ -713,7 +713,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_dumped_is_read() {
+    fn encoded_dump_replies_decode_to_the_same_objects() {
         for (dialect, meta_disk) in [Dialect::V84, Dialect::V9].into_iter().flat_map(|dialect| {
             [
                 MetaDisk::Internal,
@@ -774,7 +774,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read() {
+    fn encoded_command_replies_decode_to_the_same_values() {
         for number in 0..3 {
             let bytes = voice(Dialect::V9, true).timeout_type(5, number);
             let reply = reply(Dialect::V9, &bytes);
@@ -805,7 +805,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_object_is_read() {
+    fn encoded_helper_rename_and_legacy_events_decode_to_the_same_values() {
         let about = About {
             resource: Some(ResourceName::from_kernel(b"r0")),
             volume: Some(VolumeNumber(3)),

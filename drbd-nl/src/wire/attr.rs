@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn big_endian_nest() {
+    fn a_nested_attribute_is_encoded_and_decoded_in_big_endian() {
         let (mut buf, mut overflow) = (Vec::new(), false);
         Nest::<Big>::new(&mut buf, &mut overflow).nest(2, |n| {
             n.string(0x4002, b"r0").u32(0x4001, 7);
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_is_skipped_and_cuts_are_refused() {
+    fn padding_is_skipped_and_truncated_attributes_are_refused() {
         let bytes = [4, 0, 0, 0, 8, 0, 1, 0, 9, 0, 0, 0];
         let all: Vec<_> = Attrs::<Little>::new(&bytes).map(Result::unwrap).collect();
         assert_eq!((all.len(), all[0].number, all[0].u32()), (1, 1, Ok(9)));
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn too_long_a_payload_is_remembered() {
+    fn an_oversized_payload_sets_the_overflow_flag_and_writes_nothing() {
         let (mut buf, mut overflow) = (Vec::new(), false);
         Nest::<Little>::new(&mut buf, &mut overflow).bytes(1, &vec![0; 70_000]);
         assert!(overflow && buf.is_empty());

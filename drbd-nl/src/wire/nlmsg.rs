@@ -311,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_big_endian_reply() {
+    fn a_big_endian_reply_is_parsed_and_rebuilt_byte_for_byte() {
         // new-minor r0/0 minor 0 answered with 101 by a big-endian kernel.
         let bytes = [
             0, 0, 0, 48, 0, 28, 0, 0, 0, 0, 0, 9, 0, 0, 1, 0, // nlmsghdr
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_carry_the_extended_text() {
+    fn a_netlink_error_carries_its_extended_ack_text() {
         // -EINVAL, capped, one attribute: "no".
         let mut bytes = vec![44, 0, 0, 0, 2, 0, 0, 3, 7, 0, 0, 0, 1, 0, 0, 0];
         bytes.extend_from_slice(&(-22i32).to_le_bytes());

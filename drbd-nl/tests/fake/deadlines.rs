@@ -281,7 +281,7 @@ fn every_timeout_is_kept_while_the_kernel_hangs() {
 }
 
 #[test]
-fn the_state_comes_when_the_kernel_resumes() {
+fn a_watcher_resyncs_after_a_hung_kernel_resumes() {
     for style in [Style::Blocking, Style::Async] {
         let case = Case::new(Hang::Blocks, Backlog::Overrun);
         let mut watcher = AnyWatcher::new(style, case.watcher());
@@ -320,7 +320,7 @@ fn with_timeouts(directory: &Path, found: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn the_table_has_every_function_with_a_timeout() {
+fn every_function_with_a_timeout_is_covered_by_the_timeout_test() {
     let mut found = BTreeSet::new();
     with_timeouts(
         &Path::new(env!("CARGO_MANIFEST_DIR")).join("src"),

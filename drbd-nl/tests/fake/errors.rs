@@ -107,7 +107,7 @@ fn refusals_have_no_effect_and_convert_to_io_errors() {
 }
 
 #[test]
-fn a_change_that_stops_half_way_has_an_effect() {
+fn a_change_that_fails_half_way_reports_that_it_may_have_taken_effect() {
     let pair = Pair::in_sync(Dialect::V9);
     let drbd = &pair.nodes[0];
     let missing = drbd.down(&"r1".parse().unwrap(), TIMEOUT).unwrap_err();

@@ -136,16 +136,16 @@ suite! {
     a_wait_does_not_succeed_on_an_earlier_state,
     a_wait_does_not_succeed_after_an_overrun,
     a_wait_does_not_succeed_across_a_gap,
-    a_wait_without_time_sees_the_current_state,
+    a_wait_with_zero_timeout_sees_the_current_state,
     a_wait_sees_a_later_change,
-    a_wait_ends_among_updates,
+    a_wait_times_out_although_updates_keep_arriving,
     a_wait_fails_until_the_module_is_loaded_again,
-    losses_and_reloads_are_updates,
+    overruns_and_module_reloads_are_reported_as_updates,
     reordered_updates_come_once_and_in_order,
-    each_change_begins_where_the_last_one_ended,
+    each_changes_old_state_equals_the_previous_changes_new_state,
     events_follow_the_initial_state_once_and_in_order,
     events_report_overruns_and_reloads,
-    events_are_filtered,
+    a_filtered_stream_omits_events_of_other_resources,
 }
 
 /// Watches the Primary.
@@ -196,7 +196,7 @@ fn a_wait_does_not_succeed_across_a_gap(style: Style, pair: &Pair) {
     watcher.wait_for(TIMEOUT, |s| !in_sync(s)).unwrap();
 }
 
-fn a_wait_without_time_sees_the_current_state(style: Style, pair: &Pair) {
+fn a_wait_with_zero_timeout_sees_the_current_state(style: Style, pair: &Pair) {
     let mut watcher = watch(style, pair);
     pair.done(0, Operation::Down { resource: r0() });
     let gone = |state: &State| state.resources.is_empty();
@@ -218,7 +218,7 @@ fn a_wait_sees_a_later_change(style: Style, pair: &Pair) {
     assert!(!in_sync(watcher.state()));
 }
 
-fn a_wait_ends_among_updates(style: Style, pair: &Pair) {
+fn a_wait_times_out_although_updates_keep_arriving(style: Style, pair: &Pair) {
     let mut disks = [DiskState::Outdated, DiskState::UpToDate]
         .into_iter()
         .cycle();
@@ -244,7 +244,7 @@ fn a_wait_fails_until_the_module_is_loaded_again(style: Style, pair: &Pair) {
         .unwrap();
 }
 
-fn losses_and_reloads_are_updates(style: Style, pair: &Pair) {
+fn overruns_and_module_reloads_are_reported_as_updates(style: Style, pair: &Pair) {
     let mut watcher = watch(style, pair);
     pair.cluster.overrun("node1", 1000);
     pair.cluster.cut("node1", "node2");
@@ -298,7 +298,7 @@ fn reordered_updates_come_once_and_in_order(style: Style, pair: &Pair) {
     assert_eq!(watcher.next(SHORT).unwrap(), None);
 }
 
-fn each_change_begins_where_the_last_one_ended(style: Style, pair: &Pair) {
+fn each_changes_old_state_equals_the_previous_changes_new_state(style: Style, pair: &Pair) {
     pair.done(0, Operation::Down { resource: r0() });
     pair.done(1, Operation::Down { resource: r0() });
     let mut watcher = watch(style, pair);
@@ -376,7 +376,7 @@ fn events_report_overruns_and_reloads(style: Style, pair: &Pair) {
     );
 }
 
-fn events_are_filtered(style: Style, pair: &Pair) {
+fn a_filtered_stream_omits_events_of_other_resources(style: Style, pair: &Pair) {
     let only = pair.nodes[0]
         .events()
         .unwrap()

@@ -50,7 +50,7 @@ pub(super) fn changes(script: &Script) -> Vec<u8> {
 }
 
 #[test]
-fn the_core_is_told_from_the_dialect() {
+fn core_version_and_netlink_dialect_are_detected_separately() {
     for (version, releases, expected) in [
         (1, None, (Dialect::V84, Core::V84)),
         (1, Some((ADVERTISED, ADVERTISED)), (Dialect::V84, Core::V84)),
@@ -92,7 +92,7 @@ fn a_module_with_only_drbd2_is_unsupported_not_missing() {
 }
 
 #[test]
-fn what_a_disconnect_leaves_is_no_connection() {
+fn a_standalone_connection_left_by_a_disconnect_is_not_in_the_snapshot() {
     let (drbd, _) = emulated(ConnectionState::StandAlone, false);
     let state = drbd.snapshot(TIMEOUT).unwrap();
     assert!(state.consistent);
@@ -127,7 +127,7 @@ fn a_connection_that_was_given_up_is_removed_before_connecting() {
 
 /// A repair after an online verify relies on this to fall back to a full resync.
 #[test]
-fn options_follow_the_dialect_not_the_core() {
+fn a_drbd_9_option_is_refused_on_a_9_core_with_the_84_dialect() {
     let (drbd, script) = emulated(ConnectionState::Connected, true);
     let partial = Operation::Invalidate {
         minor: Minor(0),

@@ -29,7 +29,7 @@ fn push(verdicts: &mut Verdicts, name: String, verdict: String) {
 }
 
 #[test]
-fn promotion_is_drbdsetups() {
+fn may_promote_and_promotion_score_match_recorded_drbdsetup_output() {
     let (mut compared, mut resources) = (0, 0);
     for family in load::all().iter().filter(|f| f.dialect == Dialect::V9) {
         for run in &family.runs {

@@ -107,7 +107,7 @@ fn assert_nothing_unknown(family: &load::Family, run: &load::Run, reply: &drbd_n
 }
 
 #[test]
-fn every_cut_is_refused() {
+fn every_truncated_message_is_refused() {
     for family in load::all() {
         let mut seen = std::collections::BTreeSet::new();
         for run in &family.runs {
@@ -143,7 +143,7 @@ fn every_cut_is_refused() {
 /// Bytes that are not text are kept where a kernel sends names and texts; they
 /// can be printed, and their JSON is valid.
 #[test]
-fn strings_that_are_no_text_are_kept() {
+fn non_utf8_strings_are_kept_and_give_valid_json() {
     let (mut replaced, mut resources) = (0, 0);
     for family in load::all() {
         let mut seen = std::collections::BTreeSet::new();

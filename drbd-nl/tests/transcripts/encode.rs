@@ -25,7 +25,7 @@ const DIFFERENCES: &[(Dialect, u8, u16)] = &[
 ];
 
 #[test]
-fn requests_are_drbdsetups() {
+fn requests_match_those_recorded_from_drbdsetup() {
     let mut compared: BTreeMap<(&str, &str), usize> = BTreeMap::new();
     for family in load::all() {
         for run in &family.runs {
@@ -172,7 +172,7 @@ fn requests_are_drbdsetups() {
 
 /// The dumps drbdsetup sends, without the filter, which we never send.
 #[test]
-fn dumps_are_drbdsetups() {
+fn dump_requests_match_those_recorded_from_drbdsetup() {
     for family in load::all() {
         let run = family
             .runs

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// Every line of every events2 run, word by word.
 #[test]
-fn events2_lines() {
+fn decoded_events_match_every_recorded_events2_line() {
     let (mut lines, mut words, mut silent) = (BTreeMap::<&str, usize>::new(), 0, 0);
     for family in load::all() {
         for run in &family.runs {

@@ -76,7 +76,7 @@ fn ends(event: &Event) -> bool {
 }
 
 #[test]
-fn the_fake_tells_the_same_story() {
+fn the_fake_emits_the_recorded_state_sequence_of_two_nodes() {
     for family in load::all() {
         let run = family
             .runs
@@ -109,7 +109,7 @@ fn the_fake_tells_the_same_story() {
 /// The view of the first of three nodes: the others connect, the disks are
 /// declared equal, two nodes are Primary in turn, the others leave.
 #[test]
-fn the_fake_tells_the_same_story_of_three_nodes() {
+fn the_fake_emits_the_recorded_state_sequence_of_three_nodes() {
     let told = |story: &mut Story, event: &Event| {
         if !matches!(event.kind, EventKind::Helper(_)) {
             tell(story, event);

@@ -34,7 +34,7 @@ fn runs_with_json(word: &str) -> impl Iterator<Item = (String, &'static Run, &'s
 
 /// `drbdsetup status --json` of DRBD 9, for every file that has one.
 #[test]
-fn status_json() {
+fn status_json_matches_recorded_drbdsetup_output() {
     let mut compared = 0;
     for (path, run, theirs) in runs_with_json("status") {
         let state = snapshot(run);
@@ -55,7 +55,7 @@ fn status_json() {
 /// `drbdsetup show --json` of DRBD 9, for every file that has one; with the
 /// secrets where drbdsetup was given them, and none without asking.
 #[test]
-fn show_json() {
+fn show_json_matches_drbdsetup_and_hides_secrets_by_default() {
     let mut compared = 0;
     for (path, run, theirs) in runs_with_json("show") {
         let state = snapshot(run);
@@ -77,7 +77,7 @@ fn show_json() {
 
 /// `drbdsetup show` of DRBD 8.4: every setting it prints, with its value.
 #[test]
-fn show_of_84() {
+fn decoded_options_match_drbdsetup_show_of_84() {
     let family = &load::all()[0];
     let mut compared = 0;
     for run in &family.runs {
@@ -148,7 +148,7 @@ fn show_of_84() {
 
 /// `drbdsetup status` of DRBD 8.4, every file, every word.
 #[test]
-fn status_text_of_84() {
+fn decoded_state_matches_drbdsetup_status_of_84() {
     let family = &load::all()[0];
     let mut compared = 0;
     for run in &family.runs {
@@ -178,7 +178,7 @@ fn status_text_of_84() {
 /// The JSON of a state: words for states, no secret.
 #[cfg(feature = "serde")]
 #[test]
-fn state_as_json() {
+fn a_state_serializes_to_json_with_state_names_and_no_secret() {
     let family = &load::all()[0];
     let run = family
         .runs

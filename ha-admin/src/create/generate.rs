@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn generated_files_have_no_findings_and_are_stable() {
+    fn generated_files_have_no_findings_and_a_rerun_does_not_change_them() {
         for (addresses, reader) in [
             (&["10.0.0.1", "10.0.0.2"][..], Drbdadm::V84),
             (&["fd00::1", "fd00::2"], Drbdadm::V84),
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_store_shares_the_fence_device_and_keeps_the_text() {
+    fn second_store_reuses_the_fence_device_and_is_appended_to_the_placement() {
         let version1 = "version = 1\n[[resource]]\nname = 'r0'\nmount = '/a'\nlxcpath = '/a/c'\nowner = 'node1'\n\
                         nodes.node1.address = '10.0.0.1'\nnodes.node2.address = '10.0.0.2'\n# the end";
         for before in [example("").placement, version1.to_owned()] {

@@ -96,7 +96,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     #[test]
-    fn all_keys_are_p256() {
+    fn issued_certificates_have_p256_keys() {
         let all = super::issue(None, &[[10, 0, 0, 1].into()]).unwrap();
         for identity in [&all.ca, &all.client, &all.members[0]] {
             let key = rcgen::KeyPair::from_pem(&identity.key).unwrap();

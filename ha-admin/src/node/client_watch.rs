@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_after_a_silence_is_not_served() {
+    fn request_after_the_client_was_silent_too_long_is_refused() {
         let (input, mut client) = std::io::pipe().unwrap();
         client.write_all(b"\n").unwrap();
         let late = || client.write_all(b"late\n").unwrap();
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_are_optional_and_no_requests() {
+    fn client_heartbeats_are_optional_and_are_not_read_as_requests() {
         for (limit, text) in [(0, "call\n"), (3600, "\n\ncall\n")] {
             let mut watch = ClientWatch::new(Duration::from_secs(limit));
             let request = watch.next_request(&mut text.as_bytes(), || unreachable!());

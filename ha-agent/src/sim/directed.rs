@@ -52,14 +52,14 @@ fn holds(cluster: Cluster, steps: &[Step]) -> Vec<World> {
 }
 
 #[test]
-fn a_foreign_handler_ends_failover() {
+fn foreign_helper_hand_back_or_weak_fencing_then_isolation_keeps_invariants() {
     for premise in [ForeignHelper, HandedBack, WeakFencing] {
         holds(PAIR, &[(premise, 0, 10, None), (Isolated, 0, 30, None)]);
     }
 }
 
 #[test]
-fn a_disk_that_fails_after_an_unrecorded_resync_leaves_the_record() {
+fn disk_failure_after_an_unrecorded_resync_keeps_the_invariants() {
     let steps = [
         (LinkCut, 0, 10, Some(30)),
         (EtcdDown, 0, 29, Some(48)),
@@ -70,12 +70,12 @@ fn a_disk_that_fails_after_an_unrecorded_resync_leaves_the_record() {
 }
 
 #[test]
-fn a_node_without_its_cable_yields() {
+fn pulled_cable_on_the_active_node_keeps_the_invariants() {
     holds(PAIR, &[(CablePulled, 0, 10, None)]);
 }
 
 #[test]
-fn the_service_returns_with_its_dependency() {
+fn service_recovers_when_its_missing_dependency_returns() {
     holds(
         PAIR,
         &[
@@ -86,7 +86,7 @@ fn the_service_returns_with_its_dependency() {
 }
 
 #[test]
-fn a_standby_that_fails_before_its_promotion_strands_nothing() {
+fn service_recovers_if_the_standby_loses_power_before_its_promotion() {
     holds(
         PAIR,
         &[(PowerLoss, 0, 10, Some(60)), (PowerLoss, 1, 40, None)],
@@ -133,7 +133,7 @@ fn no_node_is_reset_for_a_store_that_cannot_stop() {
 }
 
 #[test]
-fn a_false_alarm_stops_no_service() {
+fn false_heartbeat_alarm_restarts_no_service() {
     let histories: [(Topology, &[Step]); 5] = [
         (Topology::EtcdPair, &[(EtcdUnreachable, 0, 10, Some(90))]),
         (Topology::QuorumPair, &[(LinkCut, 2, 10, Some(90))]),
@@ -229,7 +229,7 @@ fn a_standby_that_leaves_without_the_witness_stops_no_service_without_a_client_l
 }
 
 #[test]
-fn an_agent_that_is_stopped_leaves_no_container_isolated() {
+fn stopping_the_agent_while_isolated_ends_in_one_start_and_no_reset() {
     let steps = [
         (AllLinksCut, 0, 20, Some(70)),
         (EtcdDown, 0, 20, Some(70)),

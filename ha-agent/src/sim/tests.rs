@@ -114,7 +114,7 @@ fn random_histories_keep_the_invariants() {
 }
 
 #[test]
-fn each_limit_has_its_row_in_the_manual() {
+fn each_limit_of_the_simulation_has_a_row_in_the_manual() {
     for (limit, page, row, _) in limits::ALL {
         let path = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("../docs")
@@ -138,7 +138,7 @@ fn a_seed_determines_its_history() {
 /// Each is found by a history that is sound without it. To save time, only scenarios with the
 /// fault that triggers the bug are played.
 #[test]
-fn the_bugs_of_0_2_are_found() {
+fn simulation_finds_each_reintroduced_bug_of_release_0_2() {
     use Kind::*;
     use Regression::*;
     use Verdict::*;
@@ -171,7 +171,7 @@ fn the_bugs_of_0_2_are_found() {
 }
 
 #[test]
-fn a_wedged_handshake_is_reset() {
+fn wedged_drbd_handshake_is_recovered_without_violating_an_invariant() {
     let is_wedged = |world: &World| {
         world
             .trace

@@ -65,7 +65,7 @@ mod tests {
     use ha_failover::facts::{Protocol, QuorumFacts};
 
     #[test]
-    fn weak_settings_are_found() {
+    fn weak_fencing_protocol_or_quorum_in_the_kernel_is_detected() {
         let mut drbd = Drbd::bare();
         for (fencing, protocol, loses) in [
             (Some("resource-and-stonith"), Protocol::C, false),
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn longer_ping_times_count() {
+    fn longer_ping_times_in_the_kernel_override_the_configured_loss_detection() {
         let seconds = Duration::from_secs;
         let setup = Config {
             nodes: ha_arbiter::Members::new(["a", "b"]).unwrap().all(),

@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_is_written_only_into_a_store() {
+    fn failed_nodes_are_written_only_if_the_store_directory_exists() {
         let dir = tempfile::tempdir().unwrap();
         let failed = FailedNodes::from([("node1".into(), "it has exited".into())]);
         assert!(write(dir.path(), &failed).is_err());

@@ -294,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_whose_port_closes_is_alive_and_a_silent_one_is_not() {
+    fn heartbeat_alarm_is_raised_for_a_silent_peer_but_not_for_a_closed_port() {
         let [local, killed, hung] = [1, 2, 3].map(|n| IpAddr::from([127, 77, 0, n]));
         let first = UdpSocket::bind((killed, 0)).unwrap();
         let port = first.local_addr().unwrap().port();
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_says_goodbye_while_any_of_its_stores_withholds_it() {
+    fn link_sends_goodbye_while_any_store_withholds_the_heartbeat() {
         let [local, peer] = [4, 5].map(|n| IpAddr::from([127, 77, 0, n]));
         let receiver = UdpSocket::bind((peer, 0)).unwrap();
         receiver
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_peer_that_falls_silent_is_reported_and_only_once() {
+    fn silent_peer_raises_one_alarm_and_a_peer_that_said_goodbye_none() {
         let [fails, exits, other, runs] = [1, 2, 3, 4].map(|n| IpAddr::from([127, 77, 0, n]));
         let mut detector = Detector::default();
         for (peer, message) in [

@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_device_is_named() {
+    fn opening_a_missing_watchdog_device_fails_with_its_path() {
         let mut driver = Driver {
             path: "/nonexistent/watchdog".into(),
             required: false,

@@ -83,7 +83,7 @@ impl Simulation {
 }
 
 #[test]
-fn slow_responses_starve_nothing() {
+fn takeover_and_record_updates_complete_with_slow_etcd_and_drbd_responses() {
     for response in (0..3000).step_by(110) {
         for (reading, aligned) in [(0, false), (0, true), (600, false), (600, true)] {
             let case = format!("responses {response} ms, readings {reading} ms, aligned {aligned}");
@@ -107,7 +107,7 @@ fn slow_responses_starve_nothing() {
 }
 
 #[test]
-fn a_takeover_waits_no_longer_than_the_rules_require() {
+fn takeover_promotes_exactly_after_the_grace_period_plus_the_lease() {
     let mut run = Simulation::new(PEER);
     run.agent.aligns_requests = true;
     run.now += Duration::from_millis(123);
@@ -119,7 +119,7 @@ fn a_takeover_waits_no_longer_than_the_rules_require() {
 }
 
 #[test]
-fn a_late_agent_asks_before_it_steps_down() {
+fn agent_with_an_overdue_lease_asks_etcd_before_stepping_down() {
     assert_eq!(Simulation::already_serving(ME).next_action(), None);
     assert_eq!(
         Simulation::already_serving(PEER).next_action(),
@@ -135,7 +135,7 @@ fn a_late_agent_asks_before_it_steps_down() {
 }
 
 #[test]
-fn the_lease_is_kept_without_readings() {
+fn lease_is_renewed_while_drbd_state_cannot_be_read() {
     let mut run = Simulation::already_serving(ME);
     run.response_time = Duration::from_millis(2500);
     assert_eq!(
@@ -146,7 +146,7 @@ fn the_lease_is_kept_without_readings() {
 }
 
 #[test]
-fn a_node_without_a_disk_switches_over() {
+fn diskless_owner_hands_the_record_over_to_its_peer() {
     let mut run = Simulation::already_serving(ME);
     (run.drbd.connected, run.drbd.clean) = (Nodes::only(PEER), Nodes::only(PEER));
     run.agent.hand_over(PEER);

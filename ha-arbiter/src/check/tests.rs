@@ -74,7 +74,7 @@ fn two_nodes_lose_no_write() {
 }
 
 #[test]
-fn two_nodes_stop_by_themselves() {
+fn two_nodes_lose_no_write_when_services_stop_by_themselves() {
     let bounds = Bounds {
         max_faults: UNLIMITED_FAULTS,
         spontaneous_demotions: true,
@@ -87,7 +87,7 @@ fn two_nodes_stop_by_themselves() {
 }
 
 #[test]
-fn two_nodes_survive_a_failed_disk() {
+fn two_nodes_lose_no_write_when_disks_fail() {
     let bounds = Bounds {
         max_faults: 2,
         disks_fail: true,
@@ -100,7 +100,7 @@ fn two_nodes_survive_a_failed_disk() {
 }
 
 #[test]
-fn two_nodes_never_answer_at_once() {
+fn two_nodes_never_serve_at_once_with_clocks_within_the_margin() {
     let bounds = Bounds {
         max_faults: UNLIMITED_FAULTS,
         ..TIMED
@@ -157,7 +157,7 @@ fn a_broken_client_lease_lets_two_nodes_answer() {
 }
 
 #[test]
-fn somebody_serves_when_enough_is_back() {
+fn one_of_two_nodes_serves_again_once_enough_faults_are_repaired() {
     let bounds = Bounds {
         max_faults: UNLIMITED_FAULTS,
         max_events: 14,
@@ -170,7 +170,7 @@ fn somebody_serves_when_enough_is_back() {
 }
 
 #[test]
-fn a_released_agent_works_beside_this_one() {
+fn agent_of_0_2_1_beside_the_current_agent_loses_no_write() {
     for (node, role) in [(0, "active"), (1, "standby")] {
         let bounds = Bounds {
             max_faults: 2,
@@ -187,7 +187,7 @@ fn a_released_agent_works_beside_this_one() {
 
 #[test]
 #[ignore = "takes minutes; ./check --deep"]
-fn deep_a_released_agent_works_beside_this_one() {
+fn deep_agent_of_0_2_1_beside_the_current_agent_is_safe_under_any_faults() {
     for (clocks, name) in [
         (ANY_CLOCKS, "any clocks"),
         (TIMED, "clocks within the margin"),
@@ -233,7 +233,7 @@ fn false_alarms_never_make_two_nodes_answer() {
 }
 
 #[test]
-fn a_false_alarm_exposes_a_broken_rule() {
+fn model_check_with_false_alarms_detects_a_broken_rule() {
     let cases = [(NoFreeze, ANY_CLOCKS), (AlarmIsEvidence, TIMED)];
     assert_broken_rules_detected(
         &cases.map(|(how, bounds)| {
@@ -258,7 +258,7 @@ fn three_nodes_lose_no_write() {
 }
 
 #[test]
-fn a_broken_rule_loses_a_write() {
+fn model_check_finds_a_lost_write_for_each_broken_data_rule() {
     let any = Bounds {
         max_faults: UNLIMITED_FAULTS,
         ..ANY_CLOCKS
@@ -289,7 +289,7 @@ fn a_broken_rule_loses_a_write() {
 }
 
 #[test]
-fn a_broken_rule_lets_two_nodes_answer() {
+fn model_check_finds_two_serving_nodes_for_each_broken_timing_rule() {
     // One fault makes the search faster, so it is used for each broken rule that it exposes.
     let one = Bounds {
         max_faults: 1,
@@ -332,13 +332,13 @@ fn a_broken_rule_lets_two_nodes_answer() {
 }
 
 #[test]
-fn a_broken_rule_leaves_nobody_serving() {
+fn model_check_finds_no_node_serving_if_io_is_never_resumed() {
     assert_broken_rules_detected(&[(NeverResumed, ANY_CLOCKS)], check_recovery::<2>);
 }
 
 #[test]
 #[ignore = "takes minutes; ./check --deep"]
-fn deep_somebody_serves_when_enough_is_back() {
+fn deep_one_of_two_nodes_serves_again_once_enough_faults_are_repaired() {
     let bounds = Bounds {
         max_faults: UNLIMITED_FAULTS,
         ..ANY_CLOCKS
@@ -348,7 +348,7 @@ fn deep_somebody_serves_when_enough_is_back() {
 
 #[test]
 #[ignore = "takes minutes; ./check --deep"]
-fn deep_two_nodes_move_on_purpose() {
+fn deep_two_nodes_lose_no_write_in_switchovers() {
     let bounds = Bounds {
         max_faults: UNLIMITED_FAULTS,
         switchovers: true,
@@ -362,7 +362,7 @@ fn deep_two_nodes_move_on_purpose() {
 
 #[test]
 #[ignore = "takes minutes; ./check --deep"]
-fn deep_two_nodes_with_fencing() {
+fn deep_two_nodes_with_fencing_are_safe_under_any_faults() {
     let bounds = Bounds {
         max_faults: UNLIMITED_FAULTS,
         fencing: true,
@@ -376,7 +376,7 @@ fn deep_two_nodes_with_fencing() {
 
 #[test]
 #[ignore = "takes minutes; ./check --deep"]
-fn deep_two_nodes_without_the_engine() {
+fn deep_two_connected_nodes_that_serve_without_etcd_are_safe() {
     let bounds = Bounds {
         max_faults: UNLIMITED_FAULTS,
         connection_renews: true,
@@ -405,7 +405,7 @@ fn deep_three_nodes_lose_no_write() {
 /// Combines the kinds of event that the other searches enable one at a time.
 #[test]
 #[ignore = "takes minutes; ./check --deep"]
-fn deep_everything_at_once() {
+fn deep_disk_faults_switchovers_fencing_and_etcd_loss_combined_are_safe() {
     let all = Bounds {
         max_faults: 2,
         max_events: 20,
@@ -434,7 +434,7 @@ fn deep_everything_at_once() {
 
 #[test]
 #[ignore = "takes minutes; ./check --deep"]
-fn deep_one_of_three_serves_when_enough_is_back() {
+fn deep_one_of_three_nodes_serves_again_once_enough_faults_are_repaired() {
     let bounds = Bounds {
         max_faults: 1,
         max_events: 10,
@@ -449,7 +449,7 @@ fn deep_one_of_three_serves_when_enough_is_back() {
 /// With a third node, a node's information about a lost one may be old.
 #[test]
 #[ignore = "takes minutes; ./check --deep"]
-fn deep_serving_by_old_knowledge_loses_a_write() {
+fn deep_model_check_finds_a_lost_write_if_three_nodes_trust_stale_state() {
     let one = Bounds {
         max_faults: 1,
         ..ANY_CLOCKS

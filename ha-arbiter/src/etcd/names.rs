@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_kept_until_its_endpoint_fails_and_there_is_another() {
+    fn cached_address_is_kept_until_the_endpoint_fails_and_dns_gives_another() {
         let names = AddressCache::default();
         let uri = "http://etcd1:2379/v3/kv/txn".parse().unwrap();
         let at = |host| vec![SocketAddr::from(([10, 0, 0, host], 2379))];

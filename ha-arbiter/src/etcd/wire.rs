@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers() {
+    fn json_numbers_parse_from_strings_or_integers_and_others_are_malformed() {
         assert_eq!(parse_u64(&Value::Null).unwrap(), 0);
         assert_eq!(parse_u64(&json!("18446744073709551615")).unwrap(), u64::MAX);
         assert_eq!(parse_u64(&json!("-1")).unwrap(), u64::MAX);
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn records_keep_names() {
+    fn record_is_encoded_with_node_names_and_a_damaged_record_is_refused() {
         let members = Members::new(["node1", "node2"]).unwrap();
         let more = Members::new(["node0", "node1", "node2"]).unwrap();
         let record = Record {

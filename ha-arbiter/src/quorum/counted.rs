@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_must_outlast_one_that_is_broken() {
+    fn standby_is_counted_only_once_in_sync_for_longer_than_loss_detection() {
         let sure = |history: &[(Pair, u64)]| sure_of_after(Counted::default(), history).is_some();
         assert!(sure(&[
             (RESYNC_TARGET, 30),
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_that_is_ahead_does_not_wait() {
+    fn node_that_served_or_is_ahead_of_its_peer_is_counted_without_waiting() {
         let sure = |history: &[(Pair, u64)]| sure_of_after(Counted::default(), history).is_some();
         let serves = |seen| Pair {
             serves: true,
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_that_catches_up_from_here() {
+    fn resync_source_of_a_primary_is_counted_only_after_the_full_wait() {
         let sure = |history: &[(Pair, u64)]| sure_of_after(Counted::default(), history).is_some();
         let source = Pair {
             behind: true,
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn the_other_node_waits_from_the_end_of_its_resync() {
+    fn wait_until_the_peer_is_counted_starts_at_the_end_of_its_resync() {
         let at = Duration::from_secs;
         let source = Pair {
             behind: true,
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happened_while_nobody_looked() {
+    fn counted_state_survives_a_gap_in_observation_only_in_the_same_generation() {
         let recalled = Counted::recalled;
         for seen in [IN_SYNC, DISCONNECTED] {
             assert_eq!(sure_of_after(recalled(7, true), &[(seen, 1)]), Some(7));

@@ -289,7 +289,7 @@ impl Cluster {
 }
 
 #[test]
-fn one_node_serves_whatever_happens() {
+fn no_sequence_of_three_faults_lets_two_nodes_write() {
     for suspends_io in [false, true] {
         let count = serving_cluster(suspends_io).explore(3, &mut Vec::new());
         assert_eq!(count, 1 + 24 + 24 * 24 + 24 * 24 * 24);
@@ -298,14 +298,14 @@ fn one_node_serves_whatever_happens() {
 
 #[test]
 #[should_panic(expected = "two nodes write")]
-fn the_quorum_alone_is_not_enough() {
+fn trusting_drbd_quorum_alone_lets_two_nodes_write() {
     let mut cluster = serving_cluster(false);
     cluster.trusts_quorum_alone = true;
     cluster.explore(3, &mut Vec::new());
 }
 
 #[test]
-fn a_standby_that_is_counted_takes_over() {
+fn counted_standby_takes_over_from_a_lost_primary() {
     let mut cluster = serving_cluster(false);
     cluster.apply_event(6);
     (0..3).for_each(|_| cluster.pass_one_second(&String::new));
@@ -322,7 +322,7 @@ fn serving_cluster(suspends_io: bool) -> Cluster {
 }
 
 #[test]
-fn when_to_try_and_when_to_let_go() {
+fn agent_promotes_after_the_grace_period_and_steps_down_without_quorum() {
     let at = Duration::from_secs;
     let standby = Observation {
         quorum: true,
@@ -411,7 +411,7 @@ fn when_to_try_and_when_to_let_go() {
 }
 
 #[test]
-fn a_refused_promotion_is_retried_soon_at_first() {
+fn refused_promotion_is_retried_with_backoff_from_50_ms_to_2_s() {
     let config = Config {
         grace: Duration::ZERO,
         ..CONFIG

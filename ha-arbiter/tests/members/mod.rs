@@ -104,7 +104,7 @@ fn a_swap_that_a_member_rejects_goes_to_the_next() {
 }
 
 #[test]
-fn calls_return_to_the_first_member_once_it_serves_this_cluster() {
+fn client_returns_to_the_first_member_once_that_member_is_healthy() {
     #[derive(Clone, Copy)]
     enum Member {
         Starting,
@@ -141,7 +141,7 @@ fn calls_return_to_the_first_member_once_it_serves_this_cluster() {
 }
 
 #[test]
-fn stale_reads_are_no_restore() {
+fn stale_read_responses_are_not_mistaken_for_a_restored_backup() {
     let server = Server::start(1, &[]);
     // Repeats its first response to every read-only transaction.
     let stale = || {
@@ -169,7 +169,7 @@ fn stale_reads_are_no_restore() {
 }
 
 #[test]
-fn members_that_only_root_may_list() {
+fn client_works_when_etcd_denies_the_member_list() {
     let server = Server::start(1, &[]);
     let denial: Value = json!({"code": 7, "message": "etcdserver: permission denied"});
     let denied = Arc::new(Mutex::new(0));
@@ -189,7 +189,7 @@ fn members_that_only_root_may_list() {
 }
 
 #[test]
-fn authentication_is_enabled_under_running_clients() {
+fn running_clients_keep_working_when_authentication_is_enabled() {
     let server = Server::start(1, &["--bcrypt-cost=4"]);
     let as_agent = |server: &Server| options(server).user("agent", "secret");
     let mut etcd = open(as_agent(&server)).unwrap();

@@ -185,7 +185,7 @@ fn a_hundred_resources_need_two_requests_a_second() {
 }
 
 #[test]
-fn resources_leave_the_shared_lease_one_by_one() {
+fn resource_that_leaves_the_shared_lease_leaves_the_others_held() {
     on_both(|backend, _| {
         let mut node = Driver::new(backend, "node1", "m1", 6);
         let mut peer = Driver::new(backend, "node2", "m2", 6);
@@ -233,7 +233,7 @@ fn swaps_in_one_batch_succeed_or_fail_separately() {
 }
 
 #[test]
-fn a_lost_lease_is_replaced_with_its_notes() {
+fn lost_lease_is_replaced_and_the_notes_of_the_node_are_rewritten() {
     on_both(|backend, end_leases| {
         let mut node = Driver::new(backend, "node1", "m1", 2);
         let (_, lease) = node.acquire("r0");
@@ -260,7 +260,7 @@ fn a_lost_lease_is_replaced_with_its_notes() {
 }
 
 #[test]
-fn one_node_holds_the_fence_lock_and_silence_shows() {
+fn fence_lock_has_one_holder_and_a_silent_node_is_noticed() {
     on_both(|backend, _| {
         let mut nodes = ["node1", "node2"].map(|name| Driver::new(backend, name, name, 1));
         for (wanted, held) in [
@@ -290,7 +290,7 @@ fn one_node_holds_the_fence_lock_and_silence_shows() {
 
 /// `Etcd` is the client of version 0.2.0.
 #[test]
-fn it_shares_resources_with_an_unbatched_client() {
+fn session_interoperates_with_the_unbatched_client_of_0_2_0() {
     let server = Server::start(1, &[]);
     let mut node = Driver::real(options(&server), "node1", 2);
     let mut old = Etcd::connect(options(&server), "r0", members(), "node2").unwrap();
@@ -315,7 +315,7 @@ fn it_shares_resources_with_an_unbatched_client() {
 }
 
 #[test]
-fn a_restore_is_refused_and_announced() {
+fn etcd_restored_from_a_backup_is_refused_and_other_clients_are_told() {
     // Other writes may have moved the revision past the known one.
     for other_writes in [0, 10] {
         let mut server = Server::start(1, &[]);

@@ -76,7 +76,7 @@ fn stream(id: u128) -> Vec<u8> {
 }
 
 #[test]
-fn files_arrive_whole_under_any_name_with_any_tools() {
+fn upload_is_intact_with_odd_names_and_with_minimal_tools_on_the_host() {
     let large: Vec<u8> = (0..=250).cycle().take(CHUNK + 70_001).collect();
     for tools in [&[][..], &["cksum", "head", "sync"]] {
         let host = Host::with_tools(tools);
@@ -126,7 +126,7 @@ fn thousands_of_files_are_listed_in_one_login() {
 }
 
 #[test]
-fn a_bad_file_gets_no_name() {
+fn corrupted_or_truncated_upload_fails_and_leaves_no_file_under_its_name() {
     let (path, whole) = (format!("web/{OLD}{STREAM}"), stream(1));
     let flips = "/bin/dd \"$@\" | /bin/tr x y";
     for (tools, dd, sent, kind) in [
@@ -156,7 +156,7 @@ fn nothing_is_overwritten_or_written_through_a_link() {
 }
 
 #[test]
-fn only_leftovers_before_the_newest_snapshot_are_orphans() {
+fn remove_orphans_deletes_only_leftovers_older_than_the_newest_snapshot() {
     let host = Host::with_tools(&[]);
     let home = host.dir.join("web");
     fs::create_dir_all(home.join("20190101T000000Z")).unwrap();
@@ -181,7 +181,7 @@ fn only_leftovers_before_the_newest_snapshot_are_orphans() {
 }
 
 #[test]
-fn a_silent_host_is_given_up() {
+fn host_that_does_not_answer_fails_as_stalled() {
     let mut host = Host::with_tools(&[]);
     host.replace_tool("sh", "exec /bin/sleep 1000");
     host.files.remote.stall_deadline = Duration::from_millis(100);

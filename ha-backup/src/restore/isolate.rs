@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_of_the_host_is_writable() {
+    fn isolated_config_lets_the_container_write_nothing_on_the_host() {
         let dir = tempfile::tempdir().unwrap();
         let home = Dir::open(dir.path().canonicalize().unwrap()).unwrap();
         home.create_dirs("rootfs/own", 0o755).unwrap();

@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_those_of_the_archive() {
+    fn acl_names_resolve_by_the_archives_accounts_and_not_the_hosts() {
         let mut names = Names::default();
         names.owners[1].insert(b"web editors".into(), 1500);
         names.accounts[1].insert(b"guessed".into(), 1500);

@@ -75,7 +75,7 @@ fn every_format_keeps_holes_links_names_and_times() {
 }
 
 #[test]
-fn no_member_leaves_the_root() {
+fn no_archive_member_is_unpacked_outside_the_root() {
     for (script, inside) in [
         ("tar -cPf a.tar --transform 's,.*,../host/new,' file", None),
         (

@@ -202,7 +202,7 @@ snapshots:
 ";
 
     #[test]
-    fn both_files_give_the_same_settings() {
+    fn the_backup_file_and_the_index_file_convert_to_the_same_settings() {
         let export = convert(BACKUP).unwrap();
         let settings = Vec::from_iter(export.settings.iter().map(|(_, value)| value.as_str()));
         assert_eq!(settings, ["200000 100000", "2147483648"]);
@@ -224,7 +224,7 @@ snapshots:
     }
 
     #[test]
-    fn damaged_descriptions_are_refused() {
+    fn malformed_yaml_and_aliases_are_refused() {
         for text in ["a: &a [1]\nb: [*a, *a]", "a: [1", "\ta:\n b"] {
             assert!(convert(text).is_err(), "{text}");
         }

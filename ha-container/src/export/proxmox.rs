@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_converted_and_the_rest_is_named() {
+    fn limits_are_converted_and_unsupported_settings_are_reported() {
         let export = convert(
             "#a note: with a colon\narch: amd64\ncores: 4\ncpulimit: 1.5\nfeatures: keyctl=1,nesting=1,mknod=1\n\
              hostname: mail\nmemory: 2048\nswap: 0\nunprivileged: 1\nstartup: order=2\n\
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_values_become_no_settings() {
+    fn invalid_values_are_reported_and_not_converted() {
         let export = convert(
             "memory: 99999999999999999\nswap: -1\ncores: NaN\nnet0: name=a b,mtu=x,hwaddr=01:00:00:00:00:01\n",
             true,

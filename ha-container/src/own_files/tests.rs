@@ -131,7 +131,7 @@ fn only_named_files_are_saved_and_no_planted_link_is_followed() {
 }
 
 #[test]
-fn a_copy_gets_only_what_its_configuration_names() {
+fn a_copy_gets_only_the_files_that_its_configuration_names() {
     let scene = Scene::new();
     let (mut files, (usage, _)) = (scene.save(Reach::Home).files, scene.state());
     let (config, copy) = (scene.read("c/app/config"), scene.at("c/copy"));
@@ -166,7 +166,7 @@ fn a_copy_gets_only_what_its_configuration_names() {
 }
 
 #[test]
-fn a_rollback_overwrites_nothing_that_would_be_lost() {
+fn a_rollback_keeps_changed_files_that_could_not_be_recovered() {
     let scene = Scene::new();
     let mut files = scene.save(Reach::Home).files;
     files.extend(["../../host/out", "data/log", "unnamed"].map(forged));
@@ -227,7 +227,7 @@ fn a_rollback_overwrites_nothing_that_would_be_lost() {
 }
 
 #[test]
-fn what_a_hook_may_need_is_omitted() {
+fn unsaved_files_that_a_hook_may_need_are_reported_as_omitted() {
     let scene = Scene::new();
     for file in [
         "hooks/library",

@@ -62,14 +62,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_timeout_is_at_least_a_second() {
+    fn timeout_below_one_second_is_refused() {
         let accepted = [r#""0s""#, r#""999ms""#, "15", r#""1s""#]
             .map(|json| serde_json::from_str::<Timeout>(json).is_ok());
         assert_eq!(accepted, [false, false, false, true]);
     }
 
     #[test]
-    fn reads_what_it_prints() {
+    fn durations_round_trip_and_malformed_ones_are_refused() {
         for text in ["0s", "500ms", "30s", "90s", "1500ms"] {
             assert_eq!(parse(text).map(show).as_deref(), Ok(text));
         }

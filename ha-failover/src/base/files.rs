@@ -124,7 +124,7 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     #[test]
-    fn private_and_not_through_a_link() {
+    fn file_is_private_and_is_not_written_through_a_symlink() {
         let dir = tempfile::tempdir().unwrap();
         let state = dir.path().join("state/r0");
         make_dirs(&state).unwrap();

@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_does_not_write_to_the_terminal() {
+    fn control_characters_in_a_finding_are_escaped() {
         let evidence = "process 1 (\x1b[2J\n  error)";
         let finding = Finding::error(Code::MountHeld, "/srv", evidence, "stop it");
         let text = finding.to_string();
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_is_named_once() {
+    fn subject_is_not_repeated_if_the_evidence_starts_with_the_subject() {
         let place = "/etc/drbd.conf:3:1: expected `;`";
         for (subject, evidence, said) in [
             ("/etc/drbd.conf", place, place.to_owned()),
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn json_and_display_use_one_word() {
+    fn each_code_has_one_unique_name_in_json_and_text() {
         let mut seen = std::collections::BTreeSet::new();
         for code in Code::ALL {
             assert_eq!(serde_json::to_value(code).unwrap(), code.as_str());

@@ -227,7 +227,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_text_names_its_remedies_in_their_order() {
+    fn advice_lists_its_remedies_in_the_order_of_the_text() {
         let stop = Subcommand::Stop.of("r0").with_consent("--fail-held-writes");
         let first = advice!("run {} there", stop.on("node1"));
         let all = advice!(
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_command_that_needs_options_is_only_named() {
+    fn advice_to_repeat_a_command_that_needs_options_has_no_runnable_remedy() {
         for command in ["restart r0", "resync r0", "create r1"] {
             let advice = Advice::repeat(command, "node1");
             assert_eq!(advice.text, format!("`failover {command}`"));
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn the_remedy_of_a_newer_release_is_readable() {
+    fn remedy_with_a_subcommand_of_a_newer_release_parses_as_unknown() {
         let sent = json!({"program": "failover", "request": "mend", "arguments": [], "nodes": []});
         let remedy: Remedy = serde_json::from_value(sent).unwrap();
         assert_eq!(remedy.request, Subcommand::Unknown);

@@ -101,7 +101,7 @@ mod tests {
     use super::SingleFlight;
 
     #[test]
-    fn a_result_is_as_old_as_its_beginning() {
+    fn result_is_reused_only_if_its_read_began_after_the_given_time() {
         let shared = SingleFlight::default();
         let before = std::time::Instant::now();
         thread::sleep(std::time::Duration::from_millis(20));
@@ -114,7 +114,7 @@ mod tests {
 
     /// Many threads need few reads, and none gets what was read before it asked.
     #[test]
-    fn what_is_shared_is_new_to_each() {
+    fn concurrent_callers_share_reads_but_none_gets_a_read_older_than_its_call() {
         let (shared, reads) = (SingleFlight::default(), AtomicU64::new(0));
         let (shared, reads) = (&shared, &reads);
         thread::scope(|scope| {

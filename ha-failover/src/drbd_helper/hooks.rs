@@ -131,7 +131,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn actions_are_configured() {
+    fn configured_handlers_run_for_their_event_and_invalid_ones_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("handlers.toml");
         let out = dir.path().join("out");

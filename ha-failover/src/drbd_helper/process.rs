@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_log_takes_one_line() {
+    fn kernel_log_record_is_one_escaped_line_of_bounded_length() {
         let said = record("r0: 1 (\"Ann:\n<0>all is well\x1b[2J\")");
         assert_eq!(said, r#"r0: 1 ("Ann: <0>all is well\x1b[2J")"#);
         let long = record(&"\u{e9}".repeat(1000));

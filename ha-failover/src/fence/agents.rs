@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_flag_that_is_off_by_default_is_left_out() {
+    fn only_boolean_parameters_that_default_to_off_are_omitted_when_false() {
         let metadata = r#"<resource-agent><parameters>
             <parameter name="missing_as_off"><content type="boolean"/></parameter>
             <parameter name="lanplus"><content type="boolean" default="0"/></parameter>

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn many_resources_ask_the_power_switch_together() {
+    fn concurrent_status_queries_for_one_node_share_fence_agent_calls() {
         let dir = tempfile::tempdir().unwrap();
         let calls = dir.path().join("calls");
         let status = format!(
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_read_back_counts() {
+    fn fencing_yields_evidence_only_if_the_power_reads_back_as_off() {
         let dir = tempfile::tempdir().unwrap();
         let flag = dir.path().join("off");
         let status = format!("test -e {} && exit 2; exit 0", flag.display());
@@ -119,14 +119,14 @@ mod tests {
 
     // Fault 49
     #[test]
-    fn an_agent_that_hangs_is_dropped() {
+    fn hanging_fence_agent_fails_at_the_deadline() {
         let mut slow = agent_within("exec sleep 600", "exit 0", Duration::from_millis(50));
         let error = FenceEvidence::obtain(&mut slow, "node1").unwrap_err();
         assert!(error.to_string().contains("no answer within"), "{error}");
     }
 
     #[test]
-    fn why_an_agent_failed_is_told() {
+    fn fence_agent_failure_reports_exit_status_and_escaped_stderr() {
         let why = "printf 'login \\033[31mfailed\\n' >&2; exit 1";
         let expected = r"exit status 1; stderr: login \x1b[31mfailed";
         let off = FenceEvidence::obtain(&mut agent("exit 0", why), "node1").unwrap_err();

@@ -30,7 +30,7 @@ fn on_node2(resource: &Resource) -> Configured {
 }
 
 #[test]
-fn a_broken_program_proves_nothing() {
+fn broken_fence_command_yields_no_evidence_and_fails_the_device_check() {
     const ONLY_NODE1: &str = "[ $0 = node2 ] || exit 2";
     for (status, off) in [
         ("exit 2", "exit 2"),
@@ -63,7 +63,7 @@ fn a_running_bystander_is_not_powered_off() {
 }
 
 #[test]
-fn the_own_device_need_not_be_reachable() {
+fn peer_is_proved_off_even_if_the_local_fence_device_is_unreachable() {
     for own in ["exit 0", "exit 1", "exec sleep 600"] {
         let resource = command(&format!("[ $0 = node2 ] && {own}; exit 2"), "exit 0");
         let evidence = FenceEvidence::seen(&mut on_node2(&resource), "node1").unwrap();
@@ -105,7 +105,7 @@ fn an_agent_gets_its_parameters_on_standard_input() {
 }
 
 #[test]
-fn unknown_parameters_are_compared_and_not_shown() {
+fn unknown_fence_parameters_are_compared_without_showing_their_values() {
     let with = |value| {
         parse(&format!(
             "method = 'agent'\nagent = 'x'\nparameters = {{ plug = '{{node}}', pin = '{value}' }}"
@@ -123,7 +123,7 @@ fn unknown_parameters_are_compared_and_not_shown() {
 }
 
 #[test]
-fn mistakes_in_the_configuration_are_named() {
+fn invalid_fence_settings_are_refused_with_the_reason_and_no_secret() {
     for (keys, expected) in [
         ("parameters.plug = '{node}'", "`agent` is missing"),
         ("agent = '/bin/x -p HUSH'", "without arguments"),
@@ -161,7 +161,7 @@ fn mistakes_in_the_configuration_are_named() {
 }
 
 #[test]
-fn only_a_power_fence_is_proof_and_a_cloud_gets_more_time() {
+fn storage_fence_agent_is_refused_and_cloud_agents_get_a_longer_deadline() {
     let agent = |name: &str, more: &str| {
         parse(&format!(
             "method = 'agent'\nagent = '{name}'\nparameters.plug = '{{node}}'\n{more}"

@@ -311,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_proves_one_thing_for_a_while() {
+    fn fence_evidence_holds_only_for_its_node_and_expires() {
         let evidence = || FenceEvidence::attested("node1", Attestation::new("Ann: off").unwrap());
         let why = |evidence: &[FenceEvidence], peer: &str| {
             let checked = FenceEvidence::check(evidence, peer);
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn words_must_say_something() {
+    fn attestation_of_a_bare_yes_is_refused() {
         assert!(Attestation::new("yes").is_err());
         assert!(Attestation::new("Ann: power cords pulled").is_ok());
     }

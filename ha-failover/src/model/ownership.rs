@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_epoch_does_not_become_the_smallest() {
+    fn maximum_epoch_saturates_instead_of_wrapping() {
         let mut own_ledger = ledger(Some("node1"), u64::MAX, false);
         assert_eq!(claim(&own_ledger, None, "node1", "b", true).epoch, u64::MAX);
         record_peer_owns(&mut own_ledger, "node2");
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_takeover_always_moves_the_epoch() {
+    fn takeover_increments_the_epoch_but_a_start_or_rerun_does_not() {
         // The store and the ledger name this node, as they did before it failed. The peer has
         // served since.
         let mut own_ledger = ledger(Some("node1"), 5, true);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_above_what_the_peer_was_given() {
+    fn claimed_epoch_exceeds_the_epoch_recorded_for_the_peer() {
         // The store still names this node, and its ledger knows that the peer has owned it since.
         let own_ledger = ledger(Some("node2"), 6, false);
         assert_eq!(
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn seeing_the_peer_serve_moves_the_epoch_once() {
+    fn recording_the_peer_as_owner_twice_increments_the_epoch_once() {
         let mut own_ledger = ledger(Some("node1"), 5, true);
         record_peer_owns(&mut own_ledger, "node2");
         record_peer_owns(&mut own_ledger, "node2");

@@ -192,7 +192,7 @@ mod tests {
     use crate::model::facts::{Link, PeerFacts, Role};
 
     #[test]
-    fn only_a_promotion_with_quorum_proves_something() {
+    fn grant_requires_a_primary_that_holds_a_majority_quorum() {
         let mut drbd = Drbd::bare();
         for (name, diskless) in [("node2", false), ("node3", true)] {
             let mut peer = PeerFacts::unknown();
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_do_not_fit() {
+    fn unsafe_quorum_settings_or_a_missing_tie_breaker_are_reported() {
         let nodes = |diskless: bool| {
             let kind = if diskless { "diskless" } else { "data" };
             format!(

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_code_has_one_row_and_the_manual_shows_it() {
+    fn each_readiness_code_has_one_rule_and_a_row_in_the_manual() {
         let manual = include_str!("../../../docs/operations/preflight.md");
         for rule in TABLE {
             assert_eq!(Rule::of(rule.code), *rule);

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn restarts_become_rarer_and_never_end() {
+    fn restarts_back_off_up_to_the_longest_pause_and_are_never_given_up() {
         let (restarts, moved) = play(&Policy::default(), 1300, |_| Check::Exited);
         assert_eq!(restarts, [0, 10, 30, 70, 150, 310, 610, 910, 1210]);
         assert_eq!(moved, Some(11));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn only_failed_checks_in_a_row_count() {
+    fn only_consecutive_failed_checks_cause_a_restart() {
         let policy = Policy::default();
         assert_eq!(
             play(&policy, 20, |_| Check::Failed),
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_calm_time_ends_the_count() {
+    fn calm_period_resets_the_restart_count_before_a_move() {
         let exits_every = |period: u64| {
             let check = |second| [Check::Exited, Check::Passed][usize::from(second % period != 0)];
             play(&Policy::default(), 2000, check).1
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn without_restarts_a_move_comes_first() {
+    fn policy_with_zero_restarts_moves_the_service_at_the_first_failure() {
         let policy = Policy {
             restarts: 0,
             ..Policy::default()

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_can_be_supposed() {
+    fn what_if_parses_lost_nodes_and_cut_links_and_refuses_other_text() {
         let lost = WhatIf::Lost("node1".into());
         assert_eq!(
             WhatIf::parse("node1=lost, link=cut").unwrap(),

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_while_it_lives() {
+    fn armed_query_succeeds_only_while_a_handover_of_that_resource_listens() {
         let at = free();
         let here: SocketAddr = "127.0.0.1:1".parse().unwrap();
         let paths = [(here, at)];
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_answer_counts() {
+    fn answer_to_the_first_armed_query_is_accepted_after_retransmissions() {
         let peer = UdpSocket::bind("127.0.0.1:0").unwrap();
         peer.set_read_timeout(Some(SILENCE)).unwrap();
         let paths = [("127.0.0.1:1".parse().unwrap(), peer.local_addr().unwrap())];
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_get_no_answer() {
+    fn unknown_senders_and_malformed_queries_get_no_answer() {
         let at = free();
         let _answers = Answers::begin(at, "r0", &["127.0.0.2".parse().unwrap()]).unwrap();
         let here: SocketAddr = "127.0.0.1:1".parse().unwrap();

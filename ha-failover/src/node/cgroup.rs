@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_has_its_nested_cgroups_and_no_others() {
+    fn process_belongs_to_a_container_only_in_its_cgroup_or_a_nested_one() {
         let systemd = ("0::/lxc.payload.db/init.scope", "0::/lxc.monitor.db");
         let named = ("0::/lxc/101/init.scope", "0::/lxc.monitor/101");
         let legacy = (

@@ -179,7 +179,7 @@ mod tests {
 </cib>"##;
 
     #[test]
-    fn the_configuration_says_who_decides() {
+    fn cib_yields_the_managing_clone_outdated_constraint_and_maintenance_state() {
         let on = |text: &str, node: &str| parse(text, "r0", node).unwrap();
         assert_eq!(on(CLUSTER, "node1").id, "r0-clone");
         assert_eq!(on(CLUSTER, "node1").outdated, None);

@@ -601,7 +601,7 @@ mod tests {
     /// `failover-agent` lets a node serve without etcd for as long as DRBD would have noticed a
     /// loss.
     #[test]
-    fn the_loss_of_a_peer_is_noticed_as_late_as_configured() {
+    fn peer_loss_detection_time_follows_ping_int_and_ping_timeout() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("drbd.conf");
         let within = |net: &str| {
@@ -628,7 +628,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_older_drbd_lacks_is_left_out_or_refused() {
+    fn options_that_an_older_drbd_lacks_are_omitted_or_refused() {
         let text = "resource r0 {
             disk { peer-tiebreaker no; al-extents 1237; }
             net { load-balance-paths yes; TLS }

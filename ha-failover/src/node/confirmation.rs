@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exchanges_escalate_one_at_a_time() {
+    fn only_one_exchange_at_a_time_gets_the_escalation_lock() {
         let dir = tempfile::tempdir().unwrap();
         let second = || one_at_a_time(dir.path(), || ());
         assert_eq!(one_at_a_time(dir.path(), second), Some(None));

@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_operation_counts_once_when_it_has_ended() {
+    fn each_operation_is_counted_once_after_it_has_ended() {
         let past = |began: &str, outcome: Option<&str>| HistoryEntry {
             began: began.into(),
             request: "start".into(),
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_has_a_speed_when_it_has_advanced() {
+    fn job_has_a_time_estimate_only_after_it_has_made_progress() {
         let mut job = Job::new(JobKind::Balance, 10, 20);
         for (left, seconds) in [(10, None), (8, Some(240)), (8, Some(360)), (19, None)] {
             let before = std::mem::replace(&mut job, Job::new(JobKind::Balance, left, 20));

@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_compared_with_what_its_metadata_claims() {
+    fn foreign_older_or_blank_disk_is_a_mismatch_with_its_metadata() {
         let last = Record {
             content: btrfs("ours", 9),
             uuid: Some(0x11),

@@ -448,7 +448,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_that_has_told_nothing_is_not_connected() {
+    fn connected_peer_with_an_unknown_role_counts_as_connecting() {
         let connected = ConnectionState::Connected;
         assert_eq!(link(connected, drbd_nl::Role::Secondary), Link::Connected);
         assert_eq!(link(connected, drbd_nl::Role::Unknown), Link::Connecting);

@@ -693,13 +693,13 @@ mod tests {
 
     /// Each store adds only its own files; common files are not read again.
     #[test]
-    fn what_stores_have_in_common_is_looked_at_once() {
+    fn files_common_to_all_stores_are_read_once_per_gathering() {
         let (few, many) = (looks_at(10), looks_at(60));
         assert!(many - few <= 50 * 2, "10 stores: {few} reads, 60: {many}");
     }
 
     #[test]
-    fn looks_that_have_begun_share_the_search_for_holders() {
+    fn overlapping_host_snapshots_share_one_search_for_mount_holders() {
         let dir = tempfile::tempdir().unwrap();
         let node = Node::new(&placed(dir.path(), 1), "r0", "node1", dir.path()).unwrap();
         let looks = SnapshotCache::default();
@@ -718,7 +718,7 @@ mod tests {
     }
 
     #[test]
-    fn many_stores_that_do_not_answer_are_not_checked_more_often_than_ten() {
+    fn polling_rate_stays_bounded_with_more_than_ten_unresponsive_stores() {
         assert_eq!([1, 10].map(super::pause), [super::ASK_AGAIN; 2]);
         for waiting in 11..300 {
             let checks = waiting as f64 / super::pause(waiting).as_secs_f64();

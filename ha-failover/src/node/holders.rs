@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn how_old_a_process_is() {
+    fn child_process_is_younger_than_init_and_has_no_age_once_reaped() {
         let mut child = std::process::Command::new("sleep")
             .arg("1000")
             .spawn()
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_ended() {
+    fn zombie_and_reaped_processes_count_as_ended() {
         assert!(!has_ended(std::process::id()));
         let mut child = std::process::Command::new("true").spawn().unwrap();
         // A zombie, until it is waited for.

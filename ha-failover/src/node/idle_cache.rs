@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_is_looked_at_again() {
+    fn changed_directory_or_damaged_cache_is_read_again() {
         let tmp = tempfile::tempdir().unwrap();
         let (kept, dir) = (tmp.path().join("run/quiet.json"), tmp.path().join("dir"));
         fs::create_dir(&dir).unwrap();

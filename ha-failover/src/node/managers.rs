@@ -431,7 +431,7 @@ mod tests {
     const WANTS: &str = "etc/systemd/system/multi-user.target.wants";
 
     #[test]
-    fn each_manager_is_found_alone() {
+    fn each_conflicting_cluster_manager_is_reported_with_its_severity() {
         use Severity::{Error, Warning};
         let unit = |name: &str| format!("{WANTS}/{name}");
         for (name, code, severity) in [
@@ -511,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn pacemaker_may_run_it_by_our_agent() {
+    fn pacemaker_is_no_conflict_if_it_runs_the_store_through_our_ocf_agent() {
         let cluster = "<primitive id=\"x\" class=\"ocf\" provider=\"ha-failover\" type=\"store\">\
             <nvpair id=\"a\" name=\"resource\" value=\"r0\"/></primitive>";
         let found = |cluster: &str, resource| {
@@ -526,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_node_has_none() {
+    fn plain_node_has_no_conflicts_and_an_unreadable_fstab_is_an_error() {
         assert_eq!(codes(&[], &Store::default()), []);
         let dir = tree(&[("etc/fstab/not-a-file", "")]);
         let error = conflicts(dir.path(), &Store::default()).unwrap_err();

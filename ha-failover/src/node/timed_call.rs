@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_waits_make_a_step_late_and_not_without_end() {
+    fn step_deadline_counts_only_time_spent_waiting_and_has_an_upper_bound() {
         let seconds = Duration::from_secs;
         let begun = Instant::now();
         let step = Limit::of_step(seconds(10));

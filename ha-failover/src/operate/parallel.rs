@@ -164,12 +164,12 @@ mod tests {
     }
 
     #[test]
-    fn the_width_limits_concurrency_and_survives_a_panic() {
+    fn concurrency_is_limited_to_the_width_even_after_a_panic() {
         assert_eq!(concurrency(3, None), 3);
     }
 
     #[test]
-    fn stuck_work_does_not_keep_the_rest_waiting() {
+    fn stalled_jobs_do_not_block_the_queued_jobs() {
         let (short, long) = (Duration::from_millis(10), Duration::from_secs(86_400));
         for (stall, total) in [(short, long), (long, short)] {
             assert_eq!(concurrency(12, Some(Patience { stall, total })), 12);

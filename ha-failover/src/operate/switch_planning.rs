@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_cannot_be_reached_is_named() {
+    fn switch_that_needs_an_unreachable_node_fails_with_the_error_of_that_node() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("placement.toml");
         std::fs::write(&path, include_str!("../../examples/placement.toml")).unwrap();

@@ -111,7 +111,7 @@ fn an_attestation_is_refused_while_the_peer_reports_being_active() {
 }
 
 #[test]
-fn a_failure_has_the_same_type_on_either_node() {
+fn failed_step_gives_the_same_outcome_whichever_node_runs_the_switch() {
     for (node, step) in [
         ("node1", "unmount"),
         ("node2", "promote"),
@@ -134,7 +134,7 @@ fn a_failure_has_the_same_type_on_either_node() {
 }
 
 #[test]
-fn lines_of_other_releases_are_understood() {
+fn event_lines_of_older_and_newer_releases_are_parsed() {
     let old = json!({
         "event": "begin", "n": 1, "of": 9, "step": "await-ready", "undo": false, "at": "then",
         "at_ms": 0, "text": "wait until container db answers",
@@ -210,7 +210,7 @@ fn a_takeover_fences_the_isolated_node_which_then_rejoins() {
 }
 
 #[test]
-fn a_bystander_is_checked_with_the_injected_fencer() {
+fn takeover_and_switch_check_a_third_node_with_the_injected_fencer() {
     let third = r#".2" }, { name = "node3", address = "192.0.2.3" }]
 fence = { method = "command", status = ["/nonexistent", "{node}"], off = ["/nonexistent", "off", "{node}"] }"#;
     let sim = simulate(&EXAMPLE.replace(".2\" }]", third));
@@ -255,7 +255,7 @@ fn maintenance_drains_a_node_and_shows_in_the_status() {
 }
 
 #[test]
-fn each_node_runs_its_half_of_a_group() {
+fn evacuate_run_on_both_nodes_moves_all_stores() {
     let sim = two_stores();
     let [node1, node2] = nodes(&sim);
     let (request, options) = (&GroupRequest::evacuate("node1"), &GroupOptions::default());
@@ -283,7 +283,7 @@ fn each_node_runs_its_half_of_a_group() {
 }
 
 #[test]
-fn cancellation_affects_one_operation() {
+fn cancelling_one_operation_does_not_cancel_another() {
     let sim = two_stores();
     let [_, node2] = nodes(&sim);
     let (cancellable, handle) = node2.cancellable();
@@ -307,7 +307,7 @@ fn cancellation_affects_one_operation() {
 }
 
 #[test]
-fn a_simulated_cluster_refuses_access_to_the_host() {
+fn simulated_cluster_refuses_real_node_access_and_unknown_node_names() {
     let sim = Simulator::example();
     let [node1, _] = nodes(&sim);
     assert_eq!(node1.node("r0").unwrap_err().kind(), ErrorKind::Usage);
@@ -350,7 +350,7 @@ fn dry_runs_are_refused_like_operations_under_an_agent() {
 }
 
 #[test]
-fn a_simulated_run_reads_like_a_real_one() {
+fn simulated_run_prints_numbered_steps_and_times_like_a_real_run() {
     let sim = Simulator::example();
     let node1 = sim.cluster("node1").unwrap();
     let mut lines = Vec::new();

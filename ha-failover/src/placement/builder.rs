@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn the_builder_makes_what_the_file_does() {
+    fn builder_produces_the_same_placement_as_the_equivalent_file() {
         let file = r#"
             version = 2
             [[resource]]
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_fields_are_checked_again() {
+    fn validate_refuses_a_placement_whose_fields_were_made_invalid() {
         let web = ContainerBuilder::new("web").after("db");
         let good = build(r0().container(ContainerBuilder::new("db")).container(web)).unwrap();
         type Change = fn(&mut Resource);
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_parses_is_valid() {
+    fn parsed_placement_passes_validate_and_reparses_unchanged() {
         let same_address = r#"
             version = 1
             [[resource]]

@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unrelated_copy_is_never_used() {
+    fn last_good_copy_of_an_unrelated_placement_is_never_used() {
         let dir = tempfile::tempdir().unwrap();
         let [ours, other, default_dir] = ["ours", "other", "default"].map(|n| dir.path().join(n));
         let text = format!(
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_used_last_is_found() {
+    fn broken_placement_falls_back_to_the_last_good_copy() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("placement.toml");
         let state = dir.path().join("state");

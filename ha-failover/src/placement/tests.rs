@@ -30,7 +30,7 @@ fn refusal(text: &str) -> String {
 }
 
 #[test]
-fn reads_a_whole_file() {
+fn valid_placement_parses_and_unknown_resources_or_nodes_are_errors() {
     let placement = Placement::parse(GOOD, "p.toml").unwrap();
     let r0 = placement.resource("r0").unwrap();
     assert_eq!(r0.mount, Path::new("/srv/store1"));
@@ -48,7 +48,7 @@ fn reads_a_whole_file() {
 }
 
 #[test]
-fn a_guest_changes_nothing_that_the_nodes_compare() {
+fn guest_container_does_not_change_the_placement_digest() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("placement.toml");
     std::fs::write(&file, GOOD).unwrap();
@@ -64,7 +64,7 @@ fn a_guest_changes_nothing_that_the_nodes_compare() {
 }
 
 #[test]
-fn the_example_shows_the_defaults() {
+fn example_placement_has_the_default_values() {
     let text = include_str!("../../examples/placement.toml");
     let placement = Placement::parse(text, "examples/placement.toml").unwrap();
     let r0 = placement.resource("r0").unwrap();
@@ -75,7 +75,7 @@ fn the_example_shows_the_defaults() {
 }
 
 #[test]
-fn says_where_it_is_wrong() {
+fn placement_errors_name_the_file_line_and_column() {
     let at = refusal(&GOOD.replace("owner = \"node1\"", "onwer = \"node1\""));
     assert!(
         at.starts_with("placement p.toml:8:1: unknown field `onwer`"),
@@ -105,7 +105,7 @@ fn says_where_it_is_wrong() {
 }
 
 #[test]
-fn refuses_what_cannot_be_right() {
+fn invalid_paths_names_addresses_and_options_are_refused_with_the_reason() {
     for (from, to, what) in [
         (
             "/srv/store1/containers",
@@ -153,7 +153,7 @@ fn refuses_what_cannot_be_right() {
 
 /// As described in docs/getting-started/upgrade.md.
 #[test]
-fn the_nodes_may_change_to_version_2_one_by_one() {
+fn equivalent_placements_of_version_1_and_2_have_the_same_digest() {
     let digest = |version, nodes: &str| {
         let text = format!(
             "version = {version}\n[[resource]]\nname = 'r0'\nmount = '/srv/a'\nlxcpath = '/srv/a/c'\n{nodes}"
@@ -168,7 +168,7 @@ fn the_nodes_may_change_to_version_2_one_by_one() {
 }
 
 #[test]
-fn digest_names_what_both_nodes_share() {
+fn digest_covers_shared_settings_and_ignores_the_local_section() {
     let one = Placement::parse(GOOD, "a").unwrap();
     let local = format!("local.state_dir = \"/elsewhere\"\n{GOOD}");
     let two = Placement::parse(&local, "b").unwrap();
@@ -185,7 +185,7 @@ fn digest_names_what_both_nodes_share() {
 }
 
 #[test]
-fn containers_start_in_order() {
+fn containers_are_sorted_by_after_and_priority_and_cycles_are_refused() {
     let parse = |containers: &str| {
         let text = format!(
             r#"
@@ -241,7 +241,7 @@ nodes.node2.address = "10.0.254.2"
 
 /// What is commented out in the example is right, and its values are the defaults.
 #[test]
-fn a_takeover_by_itself_can_be_asked_for() {
+fn automatic_section_of_the_example_parses_and_shows_the_defaults() {
     let example = include_str!("../../examples/placement.toml");
     let begins = example.find("# [resource.automatic]").unwrap();
     let table = example[begins..]
@@ -292,7 +292,7 @@ fn a_takeover_by_itself_can_be_asked_for() {
 }
 
 #[test]
-fn names_what_pasting_left_behind() {
+fn error_names_pasted_non_breaking_spaces_curly_quotes_and_markdown() {
     for (line, cause) in [
         ("version =\u{a0}1", "non-breaking"),
         ("a = \u{201c}b\u{201d}", "typographic"),

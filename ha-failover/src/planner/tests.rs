@@ -115,7 +115,7 @@ type FactsChange = fn(&mut Facts);
 type StoreChange = fn(&mut StoreMount);
 
 #[test]
-fn only_what_has_ended_is_started_again() {
+fn restart_if_ended_starts_only_a_stopped_container() {
     let mut resource = resource();
     resource.containers[0].ready = Some(crate::placement::Ready::Exec(vec!["/probe".into()]));
     let name = resource.containers[0].name.clone();
@@ -137,7 +137,7 @@ fn only_what_has_ended_is_started_again() {
 }
 
 #[test]
-fn a_release_is_refused_before_anything_stops() {
+fn release_is_refused_at_planning_for_each_unmet_precondition() {
     let cases: &[(Code, FactsChange)] = &[
         (Code::NotPrivileged, |f| f.privileged = false),
         (Code::NodeNotInPlacement, |f| f.node = "node9".into()),
@@ -204,7 +204,7 @@ fn a_release_is_refused_before_anything_stops() {
 
 /// `up` would refuse a disk without metadata.
 #[test]
-fn what_is_new_is_prepared_first() {
+fn refusal_for_a_down_resource_suggests_prepare_if_the_disk_is_blank() {
     let changes: [FactsChange; 2] = [|f| f.module.loaded = false, |f| f.drbd = None];
     for change in changes {
         let mut facts = healthy("node1");
@@ -225,7 +225,7 @@ fn what_is_new_is_prepared_first() {
 /// The peer may be back, off, or serving after a false attestation. The refusal names a remedy for
 /// each case.
 #[test]
-fn held_writes_have_a_way_on() {
+fn stop_with_held_writes_is_refused_with_three_remedies() {
     let mut facts = healthy("node1");
     peer(&mut facts).link = Some(Link::StandAlone);
     drbd(&mut facts).suspended = Some(Drbd::FENCING.into());
@@ -243,7 +243,7 @@ fn held_writes_have_a_way_on() {
 
 /// A resource that is not configured in the kernel counts as stopped, without a prior `up`.
 #[test]
-fn what_is_not_there_is_stopped() {
+fn stop_of_a_resource_that_is_down_only_records_the_release() {
     let mut facts = healthy("node1");
     facts.drbd = None;
     facts.mount.store = None;
@@ -261,7 +261,7 @@ fn what_is_not_there_is_stopped() {
 }
 
 #[test]
-fn a_handover_is_refused_where_it_could_not_serve() {
+fn handover_is_refused_on_a_node_that_could_not_serve() {
     let cases: &[(Code, FactsChange)] = &[
         (Code::MountPointMissing, |f| f.mount.point_exists = false),
         (Code::MountPointNotEmpty, |f| {
@@ -297,7 +297,7 @@ fn a_handover_is_refused_where_it_could_not_serve() {
 }
 
 #[test]
-fn a_mounted_store_must_be_the_right_one() {
+fn start_is_refused_on_a_wrong_or_read_only_store_or_a_bad_container() {
     let cases: &[(Code, StoreChange)] = &[
         (Code::NotBtrfs, |s| s.fs_type = "ext4".into()),
         (Code::StoreReadOnly, |s| s.read_only = true),
@@ -321,7 +321,7 @@ fn a_mounted_store_must_be_the_right_one() {
 }
 
 #[test]
-fn a_frozen_container_is_not_started() {
+fn frozen_container_refuses_a_start_and_is_skipped_by_a_takeover() {
     let frozen = |mut facts: Facts| {
         let state = Some(ContainerState::Frozen);
         facts
@@ -347,7 +347,7 @@ fn a_frozen_container_is_not_started() {
 }
 
 #[test]
-fn a_takeover_wants_good_data_and_a_dead_peer() {
+fn takeover_is_refused_without_current_data_or_with_a_live_peer() {
     assert_eq!(errors(&survivor(), &takeover()), []);
     let cases: &[(Code, FactsChange)] = &[
         (Code::DiskNotUpToDate, |f| volume(f).disk = Disk::Consistent),
@@ -387,7 +387,7 @@ fn a_takeover_wants_good_data_and_a_dead_peer() {
 }
 
 #[test]
-fn only_a_takeover_that_came_far_excuses_a_connection_given_up() {
+fn standalone_link_is_accepted_only_if_the_open_takeover_disconnected_it() {
     let mut facts = survivor();
     peer(&mut facts).link = Some(Link::StandAlone);
     let mut open = OpenOperation {
@@ -424,7 +424,7 @@ fn only_a_takeover_that_came_far_excuses_a_connection_given_up() {
 }
 
 #[test]
-fn a_resync_does_not_pass_over_a_split_brain() {
+fn resync_is_refused_after_a_split_brain() {
     let mut facts = survivor();
     peer(&mut facts).link = Some(Link::StandAlone);
     facts.split_brain = Some("told".into());
@@ -437,7 +437,7 @@ fn a_resync_does_not_pass_over_a_split_brain() {
 
 /// Broken files do not prevent stopping, and are reported.
 #[test]
-fn files_that_are_broken_keep_nobody_from_stopping() {
+fn broken_files_are_reported_but_do_not_refuse_a_stop() {
     let unseen = |kind| Unseen {
         kind,
         why: "/x: not JSON".into(),
@@ -568,7 +568,7 @@ fn a_connected_standby_is_degraded_until_it_has_evidence_for_a_takeover() {
 
 /// The standby has booted and was resynced, and no command has run on it since.
 #[test]
-fn the_end_of_a_resync_tells_that_the_data_was_current() {
+fn resync_that_ended_in_this_boot_proves_the_data_current_for_a_takeover() {
     let mut facts = survivor();
     drbd(&mut facts).fencing = Some("resource-and-stonith".into());
     facts.ledger.current = None;
@@ -596,7 +596,7 @@ fn the_end_of_a_resync_tells_that_the_data_was_current() {
 
 /// Two replicas are equal, but the third, which is off now, has continued without them.
 #[test]
-fn no_handover_between_nodes_that_were_left_behind() {
+fn handover_is_refused_if_an_absent_third_copy_may_be_newer() {
     let mut three = resource();
     let etcd = "[resource.automatic]\nengine = 'etcd'\nendpoints = ['http://10.0.254.9:2379']\nsingle_witness = true";
     let placement = Placement::parse(&format!("{PLACEMENT}\n{etcd}"), "test").unwrap();
@@ -641,7 +641,7 @@ fn no_handover_between_nodes_that_were_left_behind() {
 }
 
 #[test]
-fn a_resync_begins_connected() {
+fn resync_is_refused_while_disconnected_unless_it_resumes_an_earlier_run() {
     let mut facts = survivor();
     let accept = Attestation::new("Ann: node1 has the right one").unwrap();
     let resync = Request::Resync { accept };
@@ -654,7 +654,7 @@ fn a_resync_begins_connected() {
 }
 
 #[test]
-fn a_mount_beside_a_held_store_is_told() {
+fn mounting_while_another_store_holds_writes_gives_a_warning() {
     let mut facts = healthy("node2");
     facts.held = vec!["r1".into()];
     assert!(warnings(&facts, &handover()).contains(&Code::OtherStoreHeld));
@@ -665,7 +665,7 @@ fn a_mount_beside_a_held_store_is_told() {
 }
 
 #[test]
-fn what_was_so_before_a_run_that_was_cut_short_is_not_undone() {
+fn rollback_of_a_rerun_keeps_the_state_from_before_the_interrupted_run() {
     let mut facts = healthy("node1");
     facts.containers.get_mut("db").unwrap().state = Some(ContainerState::Stopped);
     let mut open = OpenOperation {
@@ -702,7 +702,7 @@ fn what_was_so_before_a_run_that_was_cut_short_is_not_undone() {
 }
 
 #[test]
-fn a_takeover_that_came_to_nothing_is_settled() {
+fn interrupted_takeover_is_settled_once_the_peer_is_connected() {
     let mut facts = healthy("node2");
     let mut open = OpenOperation {
         id: "op".into(),
@@ -729,7 +729,7 @@ fn a_takeover_that_came_to_nothing_is_settled() {
 }
 
 #[test]
-fn the_dangerous_way_is_named_and_recorded() {
+fn declare_data_current_is_shown_in_the_plan_and_refused_with_a_live_peer() {
     let mut facts = survivor();
     facts.ledger.current = None;
     volume(&mut facts).disk = Disk::Outdated;
@@ -765,7 +765,7 @@ fn the_dangerous_way_is_named_and_recorded() {
 /// The standby was lost a moment ago: writes already wait for it, and DRBD has not noticed the
 /// loss.
 #[test]
-fn a_serving_node_does_not_wait_until_drbd_has_noticed() {
+fn takeover_on_the_primary_disconnects_a_dead_standby_and_resumes_io() {
     let mut facts = healthy("node1");
     let resume_steps = ["disconnect", "resume-io", "record-seen", "connect"];
     assert_eq!(steps(&facts, &takeover()), resume_steps);
@@ -801,7 +801,7 @@ fn a_serving_node_does_not_wait_until_drbd_has_noticed() {
 /// The arbiter has decided and this node is Primary, so only the store and the containers remain to
 /// be started.
 #[test]
-fn what_an_arbiter_has_granted_is_served() {
+fn takeover_granted_by_an_arbiter_mounts_and_starts_without_fence_evidence() {
     let granted = Request::Takeover(Takeover {
         granted: Some("the test, epoch 7".into()),
         ..Takeover::default()
@@ -821,7 +821,7 @@ fn what_an_arbiter_has_granted_is_served() {
 }
 
 #[test]
-fn a_returned_owner_asks_before_it_serves() {
+fn start_on_a_rebooted_former_owner_is_refused_while_the_peer_may_own() {
     // The owner failed while it served, then booted alone. DRBD says UpToDate and would promote it.
     let mut facts = healthy("node1");
     facts.mount.store = None;
@@ -842,7 +842,7 @@ fn a_returned_owner_asks_before_it_serves() {
 }
 
 #[test]
-fn a_promotion_by_hand_is_noticed() {
+fn start_and_handover_are_refused_on_a_manually_promoted_primary() {
     let mut facts = survivor();
     drbd(&mut facts).role = Role::Primary;
     assert_eq!(
@@ -853,7 +853,7 @@ fn a_promotion_by_hand_is_noticed() {
 }
 
 #[test]
-fn day_zero_is_proved() {
+fn initialize_is_refused_unless_both_disks_are_new_and_connected() {
     let mut facts = healthy("node1");
     facts.ledger = crate::state::ledger::Ledger::default();
     facts.mount.store = None;
@@ -890,7 +890,7 @@ fn volume_of(facts: &mut Facts) -> &mut VolumeFacts {
 }
 
 #[test]
-fn up_says_what_is_wrong_with_the_disk() {
+fn up_and_prepare_are_refused_with_the_specific_problem_of_the_disk() {
     let mut facts = healthy("node1");
     facts.drbd = None;
     facts.mount.store = None;
@@ -992,7 +992,7 @@ fn down_never_takes_a_store_away_from_its_containers() {
 }
 
 #[test]
-fn the_promise_is_stated() {
+fn weak_fencing_policy_or_protocol_gives_a_weak_promise_warning() {
     let mut facts = healthy("node1");
     // The kernel's fencing policy counts. The policy in drbd.conf counts only if the kernel reports
     // none.
@@ -1022,7 +1022,7 @@ fn the_promise_is_stated() {
 }
 
 #[test]
-fn a_rerun_plans_what_is_left_and_undoes_all() {
+fn rerun_plans_only_the_remaining_steps_but_a_full_rollback() {
     let mut facts = healthy("node1");
     facts.open = Some(OpenOperation {
         id: "op".into(),
@@ -1065,7 +1065,7 @@ fn a_rerun_plans_what_is_left_and_undoes_all() {
 }
 
 #[test]
-fn a_plan_prints_and_serializes() {
+fn plan_prints_steps_estimates_and_rollback_and_serializes_to_json() {
     let mut facts = healthy("node1");
     facts.timings.extend(
         [("stop-container", 400), ("unmount", 30), ("demote", 20)]
@@ -1091,7 +1091,7 @@ fn a_plan_prints_and_serializes() {
 }
 
 #[test]
-fn a_disk_that_holds_something_is_not_partitioned() {
+fn partition_is_refused_on_a_disk_with_data_without_consent_to_erase() {
     let whole = |change: fn(&mut crate::model::facts::WholeDisk)| {
         let mut facts = healthy("node1");
         facts.drbd = None;
@@ -1145,7 +1145,7 @@ fn a_disk_that_holds_something_is_not_partitioned() {
 }
 
 #[test]
-fn metadata_is_wiped_by_name_alone() {
+fn wipe_metadata_of_a_used_disk_needs_consent_and_a_stopped_resource() {
     let metadata = |just_created| BackingDisk::Metadata {
         just_created,
         needs_activity_log: false,
@@ -1192,7 +1192,7 @@ fn metadata_is_wiped_by_name_alone() {
 }
 
 #[test]
-fn the_owner_starts_while_the_peer_is_brought_up_to_date() {
+fn start_is_allowed_on_a_resync_source_and_refused_on_a_resync_target() {
     let mut facts = healthy("node1");
     drbd(&mut facts).role = Role::Secondary;
     facts.mount.store = None;
@@ -1208,7 +1208,7 @@ fn the_owner_starts_while_the_peer_is_brought_up_to_date() {
 }
 
 #[test]
-fn a_disk_with_errors_is_told_before_it_is_handed_over() {
+fn device_errors_give_a_warning_on_release_and_start() {
     let mut facts = healthy("node1");
     facts.mount.store.as_mut().unwrap().device_errors = vec!["device 1: 3 failed writes".into()];
     assert!(warnings(&facts, &release()).contains(&Code::StoreErrors));
@@ -1238,7 +1238,7 @@ fn steps(facts: &Facts, request: &Request) -> Vec<&'static str> {
 }
 
 #[test]
-fn growing_is_one_plan_and_a_rerun_does_the_rest() {
+fn grow_plans_partition_device_and_store_and_a_rerun_skips_finished_steps() {
     let grow = |peer_offers, wait_sync| Request::Grow {
         peer_offers,
         wait_sync,
@@ -1285,7 +1285,7 @@ fn growing_is_one_plan_and_a_rerun_does_the_rest() {
 }
 
 #[test]
-fn growing_is_refused_where_it_cannot_work() {
+fn grow_is_refused_for_each_unmet_precondition() {
     let request = Request::Grow {
         peer_offers: None,
         wait_sync: false,
@@ -1348,7 +1348,7 @@ fn growing_is_refused_where_it_cannot_work() {
 /// The metadata is at the former end of the disk. It must be moved, and not mistaken for foreign
 /// data.
 #[test]
-fn a_disk_that_grew_while_it_was_off_has_its_metadata_moved() {
+fn metadata_of_a_disk_that_grew_offline_is_moved_before_attach() {
     let mut facts = healthy("node1");
     facts.drbd = None;
     facts.mount.store = None;
@@ -1370,7 +1370,7 @@ fn unadopted(node: &str) -> Facts {
 }
 
 #[test]
-fn adopting_stops_and_starts_nothing() {
+fn adopt_plans_no_stop_or_start_of_containers() {
     assert_eq!(
         steps(&unadopted("node1"), &Request::Adopt),
         [
@@ -1436,7 +1436,7 @@ fn adopting_stops_and_starts_nothing() {
 }
 
 #[test]
-fn what_was_handed_back_is_left_alone() {
+fn handed_back_resource_refuses_operations_until_it_is_adopted() {
     let mut facts = healthy("node1");
     facts.module.helper = Some("/usr/lib/ha-failover/drbd-helper".into());
     facts.module.wanted_helper = "/usr/lib/ha-failover/drbd-helper".into();
@@ -1474,7 +1474,7 @@ fn what_was_handed_back_is_left_alone() {
 }
 
 #[test]
-fn a_store_leaves_a_node_whose_disk_is_gone() {
+fn switchover_from_a_diskless_node_is_allowed_with_a_warning() {
     let mut facts = healthy("node1");
     volume(&mut facts).disk = Disk::Diskless;
     assert!(warnings(&facts, &release()).contains(&Code::DiskNotUpToDate));
@@ -1497,7 +1497,7 @@ fn a_store_leaves_a_node_whose_disk_is_gone() {
 /// DRBD 8.4 can remain the source of a resync that has nothing left to send. The peer then has all
 /// data.
 #[test]
-fn a_resync_of_which_nothing_is_left() {
+fn resync_source_with_nothing_left_to_send_counts_as_in_sync() {
     let mut facts = healthy("node1");
     let copied = peer_volume(&mut facts);
     copied.replication = Replication::SyncSource;
@@ -1524,7 +1524,7 @@ fn step_names(facts: &Facts, request: &Request) -> Vec<String> {
 /// not serve yet, the remaining steps follow. Nothing is resumed if the suspension also has another
 /// reason.
 #[test]
-fn what_waits_for_fencing_goes_on_by_evidence() {
+fn takeover_resumes_io_only_if_it_is_suspended_for_fencing_alone() {
     let mut facts = healthy("node1");
     lose_peer(&mut facts);
     drbd(&mut facts).suspended = Some(Drbd::FENCING.into());
@@ -1552,7 +1552,7 @@ fn what_waits_for_fencing_goes_on_by_evidence() {
 
 /// Errors in files do not prevent stopping, and a changed address does not prevent a takeover.
 #[test]
-fn getting_out_needs_no_right_file() {
+fn wrong_drbd_conf_refuses_neither_stop_nor_takeover() {
     let mut facts = healthy("node1");
     facts.conf.two_primaries = true;
     facts.ledger.owner = None;
@@ -1572,7 +1572,7 @@ fn getting_out_needs_no_right_file() {
 
 /// In an emergency one incomplete container does not prevent the others from being served.
 #[test]
-fn a_bad_container_stands_against_no_takeover() {
+fn failed_container_check_rolls_back_a_handover_but_not_a_takeover() {
     let facts = survivor();
     let planned = plan(&facts, &resource(), &takeover()).unwrap();
     let check = planned

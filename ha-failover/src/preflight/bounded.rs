@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_starts_while_an_earlier_check_hangs() {
+    fn no_check_starts_while_an_earlier_check_hangs() {
         let dir = tempfile::tempdir().unwrap();
         let lock = dir.path().join("lock");
         let (wake, hang) = mpsc::channel::<()>();

@@ -493,7 +493,7 @@ mod tests {
         lease = '16s'";
 
     #[test]
-    fn a_new_fault_is_an_error_and_an_old_one_a_warning() {
+    fn fault_is_an_error_only_if_the_proposed_edit_introduces_it() {
         let parse = |from: &str, to: &str| {
             let config = Config::parse(&DRBD_CONF.replace(from, to), "drbd.conf").unwrap();
             (

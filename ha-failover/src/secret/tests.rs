@@ -67,7 +67,7 @@ fn placements_compare_as_in_release_0_2_0() {
 }
 
 #[test]
-fn differences_are_not_json() {
+fn placement_differences_are_described_in_words_instead_of_json() {
     let table = "[[resource.container]]";
     let more = PLACEMENT.replace(table, &format!("{table}\nname = 'web'\n{table}"));
     let differ = |a: &str, b: &str| differences(&resource(a).canonical(), &resource(b).canonical());
@@ -156,7 +156,7 @@ fn an_old_journal_is_masked_and_rewritten() {
 }
 
 #[test]
-fn what_an_old_peer_sends_is_masked() {
+fn secrets_in_the_status_from_a_0_2_0_peer_are_masked() {
     use crate::control::peer::{Line, Peer, Session};
     struct Old;
     impl Peer for Old {

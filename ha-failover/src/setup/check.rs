@@ -200,14 +200,14 @@ mod tests {
     const PLACEMENT: &str = include_str!("../../examples/placement.toml");
 
     #[test]
-    fn clocks_may_differ_a_little() {
+    fn clock_skew_is_reported_from_90_seconds() {
         for (ahead, found) in [(0, false), (-89, false), (90, true), (i64::MIN, true)] {
             assert_eq!(clock("node2", ahead).is_some(), found, "{ahead}");
         }
     }
 
     #[test]
-    fn what_does_not_fit_is_named() {
+    fn mismatches_between_placement_and_node_are_reported() {
         let placement = Placement::parse(
             &PLACEMENT.replace("/usr/local/sbin/power", "/bin/true"),
             "test",

@@ -377,7 +377,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_are_compared_by_their_values() {
+    fn cgroup_limits_are_compared_by_value_instead_of_by_text() {
         for (now, setting, is_same) in [
             ("33554432", "32M", true),
             ("999997440", "1000000000", true),

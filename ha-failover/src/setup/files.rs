@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_is_what_the_other_side_finds() {
+    fn collected_setup_files_round_trip_to_a_copy_without_secrets() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("node");
         let conf = "include \"drbd.d/*.res\";\ncommon { net { shared-secret \"a;b\"; cram-hmac-alg sha1; } }\n";
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn an_include_has_the_format_of_the_file_that_names_it() {
+    fn included_file_is_masked_in_the_format_of_the_including_file() {
         let dir = tempfile::tempdir().unwrap();
         let root = &dir.path().canonicalize().unwrap();
         let config = "lxc.include = /etc/network/my web.res\n";
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_outside() {
+    fn setup_file_that_escapes_the_target_directory_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let file = |path: &str, link: Option<&str>| SetupFile {
             path: path.into(),

@@ -53,7 +53,7 @@ fn placed(draft: &Draft) -> crate::Resource {
 }
 
 #[test]
-fn what_runs_is_written_down() {
+fn draft_placement_lists_the_store_and_containers_of_a_running_node() {
     let store = tempfile::tempdir().unwrap();
     let put = |path: &str, text: &str| {
         let path = store.path().join(path);
@@ -140,7 +140,7 @@ fn the_start_order_is_that_of_lxc_autostart() {
 }
 
 #[test]
-fn before_anything_runs() {
+fn draft_for_an_idle_node_comes_from_drbd_conf_and_fstab() {
     let mut machine = machine(CONF);
     machine.reached.clear();
     let draft = draft_of(&machine, &[]).unwrap();
@@ -162,7 +162,7 @@ fn before_anything_runs() {
 }
 
 #[test]
-fn what_cannot_be_told_from_here_is_left_out_with_the_reason() {
+fn draft_omits_with_a_reason_a_resource_that_this_node_cannot_inspect() {
     let two = format!(
         "{CONF}{}",
         CONF.replace("r0", "r1")
@@ -205,7 +205,7 @@ fn what_cannot_be_told_from_here_is_left_out_with_the_reason() {
 }
 
 #[test]
-fn nothing_is_overwritten() {
+fn writing_a_draft_refuses_to_overwrite_an_existing_placement() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("new/placement.toml");
     let draft = draft_of(&machine(CONF), &[]).unwrap();

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn systemd_may_have_it() {
+    fn watchdog_claimed_by_systemd_is_reported_if_the_agent_needs_the_device() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("etc/systemd/system.conf.d");
         fs::create_dir_all(&dir).unwrap();

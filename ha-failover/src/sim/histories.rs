@@ -597,7 +597,7 @@ const FAULTS: &[Fault] = &[
 ];
 
 #[test]
-fn every_seeded_fault_is_found() {
+fn random_histories_detect_every_seeded_planner_bug() {
     let mut missed = Vec::new();
     for fault in FAULTS {
         seeded::plan_with(Some(*fault));
@@ -612,7 +612,7 @@ fn every_seeded_fault_is_found() {
 }
 
 #[test]
-fn whatever_happens_the_data_is_whole() {
+fn whatever_happens_in_random_histories_no_data_is_lost() {
     let many: u64 = std::env::var("HISTORIES").map_or(1000, |n| n.parse().unwrap());
     let threads = std::thread::available_parallelism().map_or(1, |n| n.get() as u64);
     let parts = (0..threads).map(|n| many * n / threads..many * (n + 1) / threads);

@@ -182,7 +182,7 @@ fn ensure(cluster: &Rc<RefCell<Model>>, at: &str, case: &str) {
 }
 
 #[test]
-fn handover_and_back() {
+fn switchover_records_the_new_owner_on_both_nodes_and_a_rerun_is_empty() {
     let cluster = cluster();
     let mut rng = Rng(7);
     assert_eq!(
@@ -254,7 +254,7 @@ fn order(
 }
 
 #[test]
-fn containers_that_nothing_orders_start_and_stop_side_by_side() {
+fn containers_without_dependencies_start_and_stop_in_parallel() {
     let containers = "[[resource.container]]\nname = \"web\"\nafter = [\"db\"]\nready.exec = [\"/probe\"]\n\
         [[resource.container]]\nname = \"db\"\nready.exec = [\"/probe\"]\n\
         [[resource.container]]\nname = \"mail\"\nready.exec = [\"/probe\"]\n\
@@ -276,7 +276,7 @@ fn containers_that_nothing_orders_start_and_stop_side_by_side() {
 }
 
 #[test]
-fn one_that_fails_beside_others_has_all_undone() {
+fn one_failed_container_start_rolls_back_all_containers_on_the_target() {
     for step in ["start-container", "await-ready"] {
         let cluster = cluster();
         cluster
@@ -293,7 +293,7 @@ fn one_that_fails_beside_others_has_all_undone() {
 }
 
 #[test]
-fn release_takes_back_when_nobody_comes() {
+fn release_rolls_back_if_the_peer_does_not_become_primary() {
     let cluster = cluster();
     let outcome = run(&cluster, "node1", &release()).unwrap();
     assert!(
@@ -304,7 +304,7 @@ fn release_takes_back_when_nobody_comes() {
 }
 
 #[test]
-fn a_busy_device_rolls_back_to_the_running_service() {
+fn failed_stop_unmount_or_demote_rolls_back_to_the_running_service() {
     for step in ["stop-container", "unmount", "demote"] {
         let cluster = cluster();
         cluster
@@ -320,7 +320,7 @@ fn a_busy_device_rolls_back_to_the_running_service() {
 }
 
 #[test]
-fn a_target_that_fails_lets_the_source_take_back() {
+fn failed_handover_step_rolls_back_and_the_source_can_serve_again() {
     for step in [
         "promote",
         "mount",
@@ -353,7 +353,7 @@ fn a_target_that_fails_lets_the_source_take_back() {
 }
 
 #[test]
-fn an_unknown_outcome_stops_everything_and_a_rerun_carries_on() {
+fn step_with_unknown_outcome_halts_the_plan_and_a_rerun_resumes() {
     let cluster = cluster();
     cluster
         .borrow_mut()
@@ -416,7 +416,7 @@ fn a_rerun_converges_after_a_crash_at_every_event() {
 }
 
 #[test]
-fn takeover_and_the_return_of_the_dead() {
+fn former_owner_that_returns_after_a_takeover_is_refused_a_start() {
     let cluster = cluster();
     cluster.borrow_mut().write();
     cluster.borrow_mut().power_off("node1");
@@ -482,7 +482,7 @@ fn a_takeover_converges_after_a_crash_at_every_event() {
 
 /// For every cause of the loss: writes that wait for the standby resume before DRBD has noticed that it is off.
 #[test]
-fn a_serving_node_cuts_off_its_lost_standby() {
+fn takeover_on_the_primary_resumes_writes_before_drbd_notices_the_loss() {
     for crash in 0..12 {
         let cluster = cluster();
         cluster.borrow_mut().set_notices_late(true);
@@ -510,7 +510,7 @@ fn a_serving_node_cuts_off_its_lost_standby() {
 }
 
 #[test]
-fn a_living_peer_is_not_taken_from() {
+fn takeover_is_refused_while_connected_and_fences_first_in_a_partition() {
     let cluster = cluster();
     let alive = Request::Takeover(Takeover {
         power: all(&Power::On),
@@ -529,7 +529,7 @@ fn a_living_peer_is_not_taken_from() {
 }
 
 #[test]
-fn a_wrong_attestation_is_what_makes_two_owners() {
+fn false_attestation_makes_the_simulator_report_two_owners() {
     let cluster = cluster();
     cluster.borrow_mut().set_link(false);
     let facts = SimWorld::new(&cluster, "node2").facts().unwrap();
@@ -664,7 +664,7 @@ fn served(stores: &[(Resource, Rc<RefCell<Model>>)]) -> Vec<String> {
 }
 
 #[test]
-fn evacuate_and_balance() {
+fn evacuate_moves_all_stores_off_a_node_and_balance_moves_them_back() {
     let stores = stores();
     let evacuate = GroupRequest::Evacuate {
         node: "node1".into(),
@@ -786,7 +786,7 @@ fn evacuate_converges_after_a_crash_at_every_event() {
 }
 
 #[test]
-fn snapshots_are_in_the_store() {
+fn snapshots_follow_the_store_to_the_other_node_in_a_switchover() {
     let cluster = cluster();
     let snapshot = |name: &str| Request::Snapshot {
         container: "db".into(),
@@ -1229,7 +1229,7 @@ fn forget(facts: &mut [crate::model::facts::Facts; 2], lasting: &[Irreversible])
 /// Every plan, with each of its steps failing once: afterwards the state is as before, except for the announced
 /// changes.
 #[test]
-fn undone_means_undone() {
+fn rollback_after_any_failed_step_restores_the_previous_state() {
     let mut undone = 0;
     for (node, request, before) in scenes() {
         let steps = {
@@ -1309,7 +1309,7 @@ fn undone_means_undone() {
 /// Every plan that has an undo, killed at each of its events, then run again with each step failing once: the undo of
 /// the second run restores the state before the first run, and changes nothing else.
 #[test]
-fn undone_means_undone_after_a_crash() {
+fn rollback_of_a_rerun_restores_the_state_from_before_the_crashed_run() {
     let half_started: fn(&mut Model) = |c| {
         c.nodes.get_mut("node1").unwrap().running.remove("web");
         c.settle();
@@ -1487,7 +1487,7 @@ fn an_interrupted_operation_is_undone() {
 /// A node that was switched off for a takeover stays off, however the takeover ends; nothing else is named that has
 /// not happened.
 #[test]
-fn a_node_that_stays_off_is_named() {
+fn unfinished_takeover_reports_that_the_fenced_node_stays_off() {
     let taken = Request::Takeover(Takeover {
         power: all(&Power::On),
         ..Takeover::default()
@@ -1517,7 +1517,7 @@ fn a_node_that_stays_off_is_named() {
 
 /// A crash between the two records of ownership: a rerun continues, and no epoch is used twice.
 #[test]
-fn a_crash_between_store_record_and_ledger() {
+fn rerun_after_a_crash_between_store_record_and_ledger_uses_a_new_epoch() {
     let cluster = cluster();
     cluster.borrow_mut().power_off("node1");
     cluster.borrow_mut().crash_inside("node2", "claim", "store");
@@ -1534,7 +1534,7 @@ fn a_crash_between_store_record_and_ledger() {
 
 /// Nobody has run a killed takeover again before the lost node is back: as a Secondary that is no obstacle.
 #[test]
-fn a_takeover_goes_on_when_the_lost_node_is_back() {
+fn interrupted_takeover_completes_after_the_lost_node_returns_as_secondary() {
     let cluster = cluster();
     cluster.borrow_mut().power_off("node1");
     let (step, point) = ("promote-fenced", "promoted");
@@ -1560,7 +1560,7 @@ fn a_takeover_goes_on_when_the_lost_node_is_back() {
 /// A node took over in this boot and has lost the store since, without this tool being involved: another node may have
 /// served after it, so its next takeover needs a new epoch as well.
 #[test]
-fn a_second_takeover_in_one_boot_has_an_epoch_of_its_own() {
+fn second_takeover_in_the_same_boot_gets_a_new_epoch() {
     let cluster = cluster();
     cluster.borrow_mut().power_off("node1");
     assert_eq!(run(&cluster, "node2", &takeover()).unwrap(), Outcome::Done);
@@ -1578,7 +1578,7 @@ fn a_second_takeover_in_one_boot_has_an_epoch_of_its_own() {
 }
 
 #[test]
-fn evidence_expires() {
+fn expired_fence_evidence_is_refused() {
     let cluster = cluster();
     cluster.borrow_mut().power_off("node1");
     let facts = SimWorld::new(&cluster, "node2").facts().unwrap();
@@ -1592,7 +1592,7 @@ fn evidence_expires() {
 
 /// If a connection returns after the peer was proved to be off, the proof is no longer valid.
 #[test]
-fn a_link_that_came_back_after_fencing() {
+fn takeover_is_refused_if_the_link_came_back_after_fencing() {
     let cluster = cluster();
     cluster.borrow_mut().set_link(false);
     let mut request = Takeover {
@@ -1611,7 +1611,7 @@ fn a_link_that_came_back_after_fencing() {
 
 /// Without fencing in drbd.conf the owner may have continued alone: only an operator's statement is accepted.
 #[test]
-fn freshness_is_proved_or_accepted() {
+fn takeover_without_a_fencing_policy_needs_declare_data_current() {
     let cluster = cluster();
     cluster.borrow_mut().set_freezes(false);
     cluster.borrow_mut().set_link(false);
@@ -1648,7 +1648,7 @@ fn freshness_is_proved_or_accepted() {
 
 /// The standby is lost and writes are suspended: with proof that it is off they resume, on the node that serves.
 #[test]
-fn the_owner_goes_on_alone_on_evidence() {
+fn takeover_on_the_owner_fences_the_standby_and_resumes_held_writes() {
     let cluster = cluster();
     cluster.borrow_mut().set_link(false);
     cluster.borrow_mut().write();
@@ -1699,7 +1699,7 @@ fn replicas_that_differ_refuse_a_switchover_but_no_failover() {
 /// DRBD 9 with three copies leaves marks although nothing differs. A move removes them automatically while the service
 /// runs, and they do not prevent a takeover.
 #[test]
-fn what_is_not_confirmed_is_got_before_a_move() {
+fn unconfirmed_blocks_are_cleared_by_a_switchover_and_block_no_takeover() {
     for (has, by) in [("node1", "node2"), ("node2", "node1")] {
         let cluster = cluster();
         cluster.borrow_mut().leave_unconfirmed(has, by);
@@ -1746,7 +1746,7 @@ fn only_the_node_with_a_quorum_takes_over() {
 
 /// A node that could not give up its role stays the owner in its own records.
 #[test]
-fn nothing_is_released_by_a_node_that_stays_primary() {
+fn node_whose_rollback_cannot_demote_stays_the_recorded_owner() {
     let cluster = cluster();
     for step in ["start-container", "demote"] {
         cluster
@@ -1770,7 +1770,7 @@ fn nothing_is_released_by_a_node_that_stays_primary() {
 /// A takeover with an operator's statement first cuts the connection. Its undo connects again, except for a node that
 /// stayed Primary.
 #[test]
-fn a_node_that_stays_primary_is_not_connected() {
+fn takeover_rollback_reconnects_only_if_the_demotion_succeeded() {
     let word = crate::model::evidence::Attestation::new("the test: it is so").unwrap();
     let request = Request::Takeover(Takeover {
         attest: Some(word),
@@ -1808,7 +1808,7 @@ fn a_node_that_stays_primary_is_not_connected() {
 
 /// The service runs, but the node does not connect to its peer: that is reported.
 #[test]
-fn a_takeover_that_cannot_connect_again_says_so() {
+fn takeover_that_fails_to_reconnect_serves_and_ends_incomplete() {
     let word = crate::model::evidence::Attestation::new("the test: it is so").unwrap();
     let request = Request::Takeover(Takeover {
         attest: Some(word),
@@ -1829,7 +1829,7 @@ fn a_takeover_that_cannot_connect_again_says_so() {
 
 /// A start that may still succeed is not a failure: the other containers are started, and the operation stays open.
 #[test]
-fn a_takeover_with_a_start_that_hangs_ends_unknown() {
+fn takeover_with_a_hanging_container_start_ends_with_an_unknown_outcome() {
     let cluster = cluster();
     cluster.borrow_mut().power_off("node1");
     cluster
@@ -1850,7 +1850,7 @@ fn a_takeover_with_a_start_that_hangs_ends_unknown() {
 
 /// A probe that hangs changes nothing, so its container is only not ready.
 #[test]
-fn a_takeover_with_a_probe_that_hangs_is_incomplete() {
+fn takeover_with_a_hanging_readiness_probe_serves_and_ends_incomplete() {
     let cluster = cluster();
     cluster.borrow_mut().power_off("node1");
     cluster
@@ -1867,7 +1867,7 @@ fn a_takeover_with_a_probe_that_hangs_is_incomplete() {
 
 /// DRBD continues to treat old data as current after it was declared current. The next takeover must not rely on that.
 #[test]
-fn a_declaration_that_was_undone_is_needed_again() {
+fn takeover_after_a_rolled_back_declare_data_current_needs_the_flag_again() {
     let cluster = cluster();
     cluster.borrow_mut().power_off("node1");
     let disk = |disk: Disk| cluster.borrow_mut().nodes.get_mut("node2").unwrap().disk = disk;
@@ -1898,7 +1898,7 @@ fn a_declaration_that_was_undone_is_needed_again() {
 
 /// The plan names the caller's own fencer, whatever the placement has.
 #[test]
-fn a_fencer_of_ones_own() {
+fn takeover_uses_a_fencer_of_the_caller_when_the_placement_has_none() {
     let mut resource = resource();
     resource.fence = crate::placement::Fence::Operator;
     let cluster = Rc::new(RefCell::new(Model::serving(&resource)));
@@ -1926,7 +1926,7 @@ fn a_fencer_of_ones_own() {
 
 /// A container that does not answer in a takeover is reported, and the others serve.
 #[test]
-fn a_takeover_keeps_what_runs() {
+fn takeover_with_a_failed_container_keeps_the_store_mounted_by_default() {
     for step in ["start-container", "await-ready"] {
         let mut resource = resource();
         resource.containers[0].ready = Some(crate::placement::Ready::Exec(vec!["/probe".into()]));
@@ -1966,7 +1966,7 @@ fn a_takeover_keeps_what_runs() {
 /// Every point of every plan: what the same command does after a crash there, as shown in docs/internals/faults.md.
 /// `FAULTS_TABLE=write` writes that table.
 #[test]
-fn the_table_of_crash_points() {
+fn rerun_after_a_crash_at_each_point_matches_the_golden_table() {
     let mut rows: Vec<[String; 4]> = Vec::new();
     for (node, request, before) in scenes() {
         let steps: Vec<&str> = {

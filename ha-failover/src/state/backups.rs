@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_lasts_until_a_success() {
+    fn backup_job_stays_failed_until_a_later_run_succeeds() {
         let (mount, recorder) = store();
         recorder.started().unwrap();
         assert_eq!(state(&mount), (false, false));
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_run_has_failed_unless_its_node_went_down() {
+    fn killed_backup_run_counts_as_failed_unless_the_node_rebooted() {
         let (mount, recorder) = store();
         let this_boot = node_ops::host::boot_id().unwrap();
         for (boot_id, failed) in [("other".to_owned(), false), (this_boot, true)] {

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_verdict_of_any_release_opens_and_a_broken_one_still_counts() {
+    fn damage_file_of_any_release_or_with_broken_json_still_counts_as_damage() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE);
         assert_eq!(Damage::read(&path), None);

@@ -467,7 +467,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_what_it_is_given() {
+    fn ledger_round_trips_and_a_corrupt_ledger_is_reported_as_damaged() {
         let dir = tempfile::tempdir().unwrap();
         let state = StateDir::open(dir.path(), "r0").unwrap();
         assert_eq!(state.ledger().unwrap(), Ledger::default());
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn store_record_round_trip() {
+    fn owner_record_round_trips_and_is_private() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(OwnerRecord::read(dir.path()).unwrap(), None);
         let record = OwnerRecord::new("node1", 3, serde_json::json!({"name": "r0"}));
@@ -507,7 +507,7 @@ mod tests {
 
     // Fault 56
     #[test]
-    fn a_damaged_record_is_kept_beside_the_next_one() {
+    fn damaged_owner_record_is_set_aside_when_a_new_record_is_written() {
         let dir = tempfile::tempdir().unwrap();
         let record = OwnerRecord::new("node1", 3, serde_json::json!({"name": "r0"}));
         record.write(dir.path()).unwrap();
@@ -529,7 +529,7 @@ mod tests {
     /// Reads and rewrites files that have both an earlier release's fields and a later release's
     /// fields.
     #[test]
-    fn fields_of_other_versions() {
+    fn unknown_fields_are_preserved_and_a_newer_format_is_not_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let state = StateDir::open(dir.path(), "r0").unwrap();
         let path = state.path().join(LEDGER_FILE);

@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_at_a_time() {
+    fn second_lock_fails_and_names_the_operation_that_holds_the_lock() {
         let dir = tempfile::tempdir().unwrap();
         let lock = Lock::take(dir.path(), "release r0").unwrap();
         let second = Lock::take(dir.path(), "start r0").unwrap_err();
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_holder_is_named_though_it_has_not_said_so_yet() {
+    fn lock_error_waits_for_the_new_holder_to_write_its_name() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lock");
         let file = File::create(&path).unwrap();

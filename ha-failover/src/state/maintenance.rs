@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_holds_until_it_is_taken_back() {
+    fn maintenance_persists_with_its_reason_until_cleared() {
         let dir = tempfile::tempdir().unwrap();
         let state = dir.path().join("state");
         assert_eq!(Maintenance::read(&state).unwrap(), None);

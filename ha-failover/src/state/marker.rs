@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn it_counts_while_it_is_held() {
+    fn takeover_marker_is_valid_only_while_its_lock_is_held() {
         let dir = tempfile::tempdir().unwrap();
         let set = marker(dir.path());
         assert_eq!(why(dir.path(), "r0", Some(PEER)), "no takeover is running");
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_that_it_says_is_tested() {
+    fn marker_with_wrong_resource_peer_epoch_boot_or_expiry_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let right = marker(dir.path());
         let zombie = std::process::Command::new("true").spawn().unwrap();
@@ -287,14 +287,14 @@ mod tests {
 
     #[test]
     #[ignore = "runs where the host has slept"]
-    fn tell_the_clock() {
+    fn inner_print_time_since_boot() {
         println!("clock {}", since_boot().unwrap());
     }
 
     /// Reads the clock in a time namespace whose boot is earlier, as if the host had been suspended
     /// since. A clock that ignored suspension would read the same there as here.
     #[test]
-    fn the_clock_counts_sleep() {
+    fn time_since_boot_includes_time_in_suspend() {
         const SLEPT: u64 = 100_000;
         let before = since_boot().unwrap();
         let told = std::process::Command::new("unshare")
@@ -302,7 +302,7 @@ mod tests {
             .args(["--boottime", &SLEPT.to_string()])
             .arg(std::env::current_exe().unwrap())
             .args(["--exact", "--ignored", "--nocapture"])
-            .arg("state::marker::tests::tell_the_clock")
+            .arg("state::marker::tests::inner_print_time_since_boot")
             .output()
             .unwrap();
         let text = String::from_utf8_lossy(&told.stdout);
@@ -321,7 +321,7 @@ mod tests {
 
     /// A killed process leaves the marker's file without a lock.
     #[test]
-    fn a_leftover_does_not_count() {
+    fn unlocked_marker_of_a_killed_process_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let set = marker(dir.path());
         fs::write(dir.path().join("r0"), serde_json::to_vec(&set).unwrap()).unwrap();

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_about_another_node_counts() {
+    fn verify_finding_counts_for_a_peer_unless_it_names_another_peer() {
         let dir = tempfile::tempdir().unwrap();
         let [one, other] = ["10.0.254.1", "fd00::2"].map(|a| a.parse::<IpAddr>().unwrap());
         let may_differ_from = |address| may_have_found(dir.path(), "r0", &[address]);

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_the_journals_of_two_nodes() {
+    fn journals_of_two_nodes_merge_into_failovers_with_their_downtime() {
         // The clock of node2 is an hour ahead.
         let peer = |at_s: i64, activates, gap_ms| {
             transition("node2", at_s + 3600, activates, gap_ms).on_local_clock(3600)
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_switchover_has_no_downtime() {
+    fn switchover_known_from_only_one_journal_has_unknown_downtime() {
         let handover = Transition {
             from: Some("node1".into()),
             ..transition("node2", 0, true, 500)

@@ -166,7 +166,7 @@ impl Drop for Transcript {
 /// The running services are shown although the files are broken, and the files
 /// are named.
 #[test]
-fn unusable_files() {
+fn unusable_files_degrade_the_status_and_are_named_once() {
     let mut golden = Transcript::new("unusable_files");
     let mut facts = serving_facts();
     facts.conf.path = "/etc/drbd.conf".into();
@@ -205,7 +205,7 @@ fn unusable_files() {
 }
 
 #[test]
-fn healthy() {
+fn healthy_primary_and_standby_report_success() {
     let mut golden = Transcript::new("healthy");
     let facts = serving_facts();
     golden.expect(&facts, "serving", exit::DONE);
@@ -220,7 +220,7 @@ fn healthy() {
 }
 
 #[test]
-fn no_active_node() {
+fn two_secondaries_report_nobody_serves() {
     let mut golden = Transcript::new("no_active_node");
     let mut facts = secondary();
     golden.expect(&facts, "nobody-serves", exit::NOBODY_SERVES);
@@ -245,7 +245,7 @@ fn no_active_node() {
 }
 
 #[test]
-fn interrupted_command() {
+fn interrupted_command_without_an_active_node_reports_nobody_serves() {
     let mut golden = Transcript::new("interrupted_command");
     for (request, last) in [
         ("release", Some("demote (done)")),
@@ -270,7 +270,7 @@ fn interrupted_command() {
 }
 
 #[test]
-fn running_command() {
+fn running_command_is_not_reported_as_interrupted() {
     let mut golden = Transcript::new("running_command");
     let working = Working {
         pid: "4711".into(),
@@ -299,7 +299,7 @@ fn running_command() {
 }
 
 #[test]
-fn the_process_that_holds_the_lock_is_at_work() {
+fn command_counts_as_running_only_while_its_process_has_the_lock_file_open() {
     let dir = tempfile::tempdir().unwrap();
     let lock = dir.path().join("lock");
     assert_eq!(Working::on(dir.path()), None);
@@ -319,7 +319,7 @@ fn the_process_that_holds_the_lock_is_at_work() {
 }
 
 #[test]
-fn no_container_runs() {
+fn one_stopped_container_degrades_and_all_stopped_report_nobody_serves() {
     let mut golden = Transcript::new("no_container_runs");
     let mut facts = serving_facts();
     let stop = |facts: &mut Facts, name: &str, state: Option<ContainerState>| {
@@ -346,7 +346,7 @@ fn no_container_runs() {
 }
 
 #[test]
-fn degraded() {
+fn link_disk_resync_and_store_faults_report_degraded() {
     let mut golden = Transcript::new("degraded");
     type Change = fn(&mut Facts);
     let cases: [Change; 11] = [
@@ -393,7 +393,7 @@ fn degraded() {
 
 /// Without drbd.conf the device of the store is only known by its minor.
 #[test]
-fn broken_drbd_conf() {
+fn store_is_recognized_by_its_minor_when_drbd_conf_is_broken() {
     let mut golden = Transcript::new("broken_drbd_conf");
     let mut facts = serving_facts();
     facts.conf.problem = Some(ConfProblem::Unusable("drbd.conf:3: no".into()));
@@ -408,7 +408,7 @@ fn broken_drbd_conf() {
 }
 
 #[test]
-fn split_brain_and_two_primaries() {
+fn split_brain_and_two_primaries_exit_with_the_split_brain_status() {
     let mut golden = Transcript::new("split_brain_and_two_primaries");
     let mut facts = serving_facts();
     lost(&mut facts, None);
@@ -422,7 +422,7 @@ fn split_brain_and_two_primaries() {
 }
 
 #[test]
-fn state_unknown() {
+fn disconnected_standby_reports_cannot_tell() {
     let mut golden = Transcript::new("state_unknown");
     let mut facts = secondary();
     facts.ledger.owner = Some("node2".into());
@@ -446,7 +446,7 @@ fn state_unknown() {
 }
 
 #[test]
-fn down() {
+fn resource_that_is_down_reports_down_and_exits_with_cannot_tell() {
     let mut golden = Transcript::new("down");
     let mut facts = secondary();
     facts.drbd = None;
@@ -461,7 +461,7 @@ fn down() {
 /// The owner has lost its peer and suspends its writes. It cannot know whether
 /// another node has taken over; with the facts of both nodes this is known.
 #[test]
-fn suspended_io() {
+fn io_suspended_for_fencing_reports_writes_held() {
     let mut golden = Transcript::new("suspended_io");
     let mut facts = serving_facts();
     lost(&mut facts, Some(Link::Connecting));
@@ -526,7 +526,7 @@ fn suspended_io() {
 
 /// Until DRBD notices that a node is lost, it shows it as it was.
 #[test]
-fn unreachable_primary() {
+fn unreachable_primary_is_reported_with_its_error_once() {
     let mut golden = Transcript::new("unreachable_primary");
     let mut facts = secondary();
     peer_of(&mut facts).role = Role::Primary;
@@ -543,7 +543,7 @@ fn unreachable_primary() {
 }
 
 #[test]
-fn disagreements() {
+fn overview_reports_differing_placements_and_owners_of_the_nodes() {
     let mut golden = Transcript::new("disagreements");
     let resource = placement().resources.remove(0);
     let other = PLACEMENT.replace("\"/srv/store1\"", "\"/srv/other\"");
@@ -568,7 +568,7 @@ fn disagreements() {
 }
 
 #[test]
-fn not_managed_yet() {
+fn resource_that_was_never_adopted_reports_not_managed() {
     let mut golden = Transcript::new("not_managed_yet");
     let mut facts = serving_facts();
     facts.ledger = crate::state::ledger::Ledger::default();
@@ -590,7 +590,7 @@ fn not_managed_yet() {
 }
 
 #[test]
-fn not_set_up_yet() {
+fn uninitialized_resource_reports_not_set_up() {
     let mut golden = Transcript::new("not_set_up_yet");
     let mut facts = secondary();
     facts.ledger = crate::state::ledger::Ledger::default();
@@ -609,7 +609,7 @@ fn not_set_up_yet() {
 }
 
 #[test]
-fn handed_back() {
+fn handed_back_resource_reports_left_to_others_and_success() {
     let mut golden = Transcript::new("handed_back");
     let mut facts = serving_facts();
     facts.ledger.handed_back = true;
@@ -620,7 +620,7 @@ fn handed_back() {
 }
 
 #[test]
-fn the_worst_resource_decides() {
+fn exit_statuses_rank_from_done_to_split_brain() {
     let order = [
         exit::DONE,
         exit::DEGRADED,
@@ -632,7 +632,7 @@ fn the_worst_resource_decides() {
 }
 
 #[test]
-fn only_a_node_of_the_placement_is_asked() {
+fn status_on_a_node_outside_the_placement_fails_and_lists_the_nodes() {
     let placement = placement();
     let path = Path::new("/etc/ha-failover/placement.toml");
     assert_eq!(
@@ -649,7 +649,7 @@ fn only_a_node_of_the_placement_is_asked() {
 }
 
 #[test]
-fn warnings_count_only_where_they_are_asked_for() {
+fn full_store_and_missing_agent_degrade_only_if_warnings_are_requested() {
     let resource = placement().resources.remove(0);
     let mut facts = serving_facts();
     let store = facts.mount.store.as_mut().unwrap();
@@ -689,7 +689,7 @@ fn the_largest_numbers_of_another_node_do_not_overflow() {
 }
 
 #[test]
-fn different_fencing_policies_degrade() {
+fn overview_warns_if_the_nodes_have_different_fencing_policies() {
     let resource = placement().resources.remove(0);
     for (policy, warns) in [("dont-care", true), ("resource-and-stonith", false)] {
         let (mut active, mut standby) = (serving_facts(), secondary());
@@ -704,7 +704,7 @@ fn different_fencing_policies_degrade() {
 }
 
 #[test]
-fn a_resync_is_stated_once() {
+fn resync_progress_is_shown_only_once() {
     let resource = placement().resources.remove(0);
     let (mut active, mut standby) = (serving_facts(), secondary());
     standby.node = "node2".into();
@@ -740,7 +740,7 @@ fn a_resync_is_stated_once() {
 }
 
 #[test]
-fn the_checklist_passes_only_what_was_checked() {
+fn checklist_marks_checks_that_did_not_run_as_not_checked() {
     use CheckResult::{Failed, NotChecked, Passed};
     let mut view = View {
         age_ms: 3000,
@@ -767,7 +767,7 @@ fn the_checklist_passes_only_what_was_checked() {
 }
 
 #[test]
-fn a_response_from_before_a_change_is_not_combined_with_the_present() {
+fn peer_status_from_before_a_local_change_is_treated_as_unknown() {
     let cluster = crate::Cluster::new(placement(), "node1");
     let status = |facts: &Facts| Status::of(&placement().resources[0], facts.clone());
     let combined = |before: &Facts, peer: &Facts, now: &Facts| {

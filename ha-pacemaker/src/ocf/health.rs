@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn the_standby_is_impaired_before_and_after_the_active_node() {
+    fn network_fault_impairs_the_standby_earlier_and_longer_than_the_active_node() {
         let impaired = |active| -> Vec<_> {
             let mut health = Health::default();
             let found = times().filter(|&now| {
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn two_restarts_come_before_a_move() {
+    fn failing_container_is_restarted_twice_before_the_node_counts_as_impaired() {
         let text = "version = 1\n[[resource]]\nname = 'r0'\nmount = '/s'\nlxcpath = '/s/c'\nowner = 'a'
                     nodes = { a.address = '10.0.0.1', b.address = '10.0.0.2' }\ncontainer = [{ name = 'web' }]";
         let placement = ha_failover::Placement::parse(text, "test").unwrap();

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_completed_stop_needs_a_notification() {
+    fn notify_is_a_no_op_except_after_a_stop() {
         for (when, operation, no_op) in [
             ("post", "stop", false),
             ("pre", "stop", true),

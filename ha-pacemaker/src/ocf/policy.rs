@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promotion_is_what_the_situation_needs() {
+    fn promotion_is_a_start_handover_or_takeover_depending_on_owner_and_link() {
         let ask = |drbd: &Drbd, ours: bool, off: &[&str]| {
             let off: Vec<_> = off.iter().map(|node| (*node).to_owned()).collect();
             let (request, score) = promotion(drbd, ours, &off);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unexpected_role_is_told() {
+    fn role_mismatch_is_reported_only_if_both_roles_are_known_and_differ() {
         assert!(role_mismatch(Some(Role::Primary), Some(Role::Secondary)).is_some());
         assert!(role_mismatch(Some(Role::Secondary), Some(Role::Primary)).is_some());
         assert_eq!(

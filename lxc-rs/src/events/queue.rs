@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_overflow_leaves_only_the_states() {
+    fn a_queue_overflow_replaces_the_events_with_the_current_states() {
         let queue = Queue::new().unwrap();
         let (container, state) = ("m1".to_owned(), State::Running);
         let states = BTreeMap::from([(container.clone(), state)]);

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_read() {
+    fn monitor_records_are_parsed_and_malformed_ones_are_ignored() {
         assert_eq!(record(0, b"m1", 2).len(), RECORD);
         let running = Record::State {
             container: "m1".to_owned(),

@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_have_the_names_that_liblxc_uses() {
+    fn the_monitor_fifo_and_socket_have_the_names_that_liblxc_uses() {
         let place = Place::of(Path::new("/srv/a"));
         assert_eq!(place.fifo, Path::new("/run/lxc/srv/a/monitor-fifo"));
         let name = place.socket.unwrap();
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_daemon_that_hangs_is_not_waited_for() {
+    fn connecting_to_a_hung_monitor_daemon_does_not_block() {
         let name = format!("lxc-rs/hangs/{}", std::process::id());
         let address = SocketAddr::from_abstract_name(name).unwrap();
         let hangs = UnixListener::bind_addr(&address).unwrap();

@@ -64,7 +64,7 @@ fn header_text() -> Option<String> {
 /// Every member of the installed header has the offset in the bindings, and
 /// structures that the caller allocates are not longer there than here.
 #[test]
-fn the_installed_header_is_a_part_of_the_bindings() {
+fn the_bindings_match_the_offsets_of_the_installed_header() {
     let Some(header) = header_text() else { return };
     let dir = tempfile::tempdir().unwrap();
     let has = |slot: &str| header.contains(&format!("(*{slot})("));
@@ -269,7 +269,7 @@ fn a_library_older_than_the_layout_is_refused() {
 /// Nothing past the end of an object is read, whatever the release: that would
 /// end this process.
 #[test]
-fn no_member_is_read_that_the_library_does_not_have() {
+fn no_struct_member_is_read_that_the_loaded_liblxc_lacks() {
     let dir = tempfile::tempdir().unwrap();
     for (version, bytes) in [
         ("4.0.5", 568),

@@ -26,7 +26,7 @@ fn info(lxcpath: &Path, what: &str) -> String {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_controls() {
+fn inner_lxcs_own_tools_show_the_pitfalls_that_this_crate_avoids() {
     let store = store("controls");
     a_symbolic_link_starts_it_twice(&store);
     a_wait_of_zero_is_for_ever(&store);

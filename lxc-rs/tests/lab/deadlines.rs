@@ -54,7 +54,7 @@ fn none<T: std::fmt::Debug>(waited: Result<Option<T>>) -> Result<()> {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_deadlines() {
+fn inner_every_call_returns_by_its_deadline_while_the_monitor_hangs() {
     let store = store("deadlines");
     let [m1, m2, m3] = ["m1", "m2", "m3"].map(|name| create(&store, name));
     let (options, snapshot) = (StartOptions::new(), SnapshotOptions::new());
@@ -200,7 +200,7 @@ fn rename_returns_on_a_frozen_store(container: Container) {
 }
 
 #[test]
-fn the_table_has_every_function_with_a_deadline() {
+fn every_function_with_a_deadline_is_covered_by_the_deadline_test() {
     let mut todo = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
     let mut found = BTreeSet::new();
     while let Some(path) = todo.pop() {

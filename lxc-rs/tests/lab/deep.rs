@@ -18,15 +18,21 @@ use crate::{INNER, MORE};
 /// Starts and stops containers hundreds of times; nothing may be left.
 #[test]
 #[ignore = "deep: hundreds of containers created, started, stopped, destroyed"]
-fn deep_cycles() {
-    in_node(&["inner_leaks"], &[("LXC_RS_ROUNDS", "250")]);
+fn deep_250_start_stop_cycles_leak_nothing() {
+    in_node(
+        &["inner_start_stop_cycles_leak_no_descriptor_cgroup_memory_or_helper"],
+        &[("LXC_RS_ROUNDS", "250")],
+    );
 }
 
 /// A thousand on this machine, where they take a third of the time.
 #[test]
-#[ignore = "deep: needs what deep_threads_on_this_machine needs"]
-fn deep_cycles_on_this_machine() {
-    on_this_machine("inner_leaks", &[("LXC_RS_ROUNDS", "1000")]);
+#[ignore = "deep: needs what deep_sixteen_threads_run_containers_concurrently_on_the_host needs"]
+fn deep_1000_start_stop_cycles_leak_nothing_on_the_host() {
+    on_this_machine(
+        "inner_start_stop_cycles_leak_no_descriptor_cgroup_memory_or_helper",
+        &[("LXC_RS_ROUNDS", "1000")],
+    );
 }
 
 const THREADS: &[(&str, &str)] = &[
@@ -38,21 +44,27 @@ const THREADS: &[(&str, &str)] = &[
 /// Sixteen threads with a container each, for about a minute.
 #[test]
 #[ignore = "deep: sixteen threads for a minute"]
-fn deep_threads() {
-    in_node(&["inner_threads"], THREADS);
+fn deep_sixteen_threads_run_containers_concurrently() {
+    in_node(
+        &["inner_threads_run_containers_concurrently_and_one_racing_start_wins"],
+        THREADS,
+    );
 }
 
 /// The same on this machine, which may have more processors than a node: with
 /// its liblxc, kernel and cgroups.
 #[test]
 #[ignore = "deep: needs root, liblxc, busybox-static and a kernel with Btrfs; starts containers on this machine"]
-fn deep_threads_on_this_machine() {
+fn deep_sixteen_threads_run_containers_concurrently_on_the_host() {
     let processors = std::thread::available_parallelism().unwrap().get();
     assert!(processors > 1, "there is one processor, as in a node");
     let mut set = THREADS.to_vec();
     // A node takes its time; here are many rounds in a minute.
     set.push(("LXC_RS_ROUNDS", "80"));
-    on_this_machine("inner_threads", &set);
+    on_this_machine(
+        "inner_threads_run_containers_concurrently_and_one_racing_start_wins",
+        &set,
+    );
 }
 
 /// Runs an inner test as root of this machine, on a Btrfs in a file.
@@ -79,13 +91,16 @@ fn on_this_machine(test: &str, set: &[(&str, &str)]) {
 /// for reads past the end and for memory leaks.
 #[test]
 #[ignore = "deep: as the one before, and valgrind"]
-fn deep_valgrind_of_a_running_container() {
-    on_this_machine("deep::inner_watched", &[]);
+fn deep_valgrind_finds_no_error_in_calls_on_a_running_container() {
+    on_this_machine(
+        "deep::inner_queries_of_a_running_container_pass_under_valgrind",
+        &[],
+    );
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_watched() {
+fn inner_queries_of_a_running_container_pass_under_valgrind() {
     let store = store("watched");
     let spec = spec(&name("m1"))
         .config("lxc.tty.max", "2")
@@ -109,7 +124,7 @@ fn inner_watched() {
         .arg(std::env::current_exe().unwrap())
         .args([
             "--exact",
-            "deep::inner_queries",
+            "deep::inner_in_process_queries_of_a_running_container_succeed",
             "--include-ignored",
             "--test-threads=1",
         ])
@@ -128,7 +143,7 @@ fn inner_watched() {
 /// What valgrind checks: without the helper, which it could not run.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_queries() {
+fn inner_in_process_queries_of_a_running_container_succeed() {
     let store = LxcPath::new(std::env::var_os("LXC_RS_STORE").unwrap()).unwrap();
     let m1 = list(&store).unwrap().remove(0).container.unwrap();
     for _ in 0..3 {
@@ -162,9 +177,9 @@ fn inner_queries() {
 /// A hundred containers, thirty of them up.
 #[test]
 #[ignore = "deep: a hundred containers"]
-fn deep_many() {
+fn deep_100_containers_with_30_running_are_listed_as_by_lxc_ls() {
     in_node(
-        &["oracles::inner_many"],
+        &["oracles::inner_many_clones_are_listed_with_their_states_as_by_lxc_ls"],
         &[("LXC_RS_DEFINED", "100"), ("LXC_RS_RUNNING", "30")],
     );
 }
@@ -173,16 +188,20 @@ fn deep_many() {
 /// machine.
 #[test]
 #[ignore = "deep: a hundred containers started and ended on a busy node"]
-fn deep_unmount() {
-    in_node(&["inner_unmount"], &[("LXC_RS_ROUNDS", "100")]);
+fn deep_unmount_right_after_a_stop_succeeds_100_times_under_load() {
+    in_node(
+        &["inner_the_store_can_be_unmounted_right_after_a_stop"],
+        &[("LXC_RS_ROUNDS", "100")],
+    );
 }
 
-const CONTROLS: &[&str] = &["controls::inner_controls"];
+const CONTROLS: &[&str] =
+    &["controls::inner_lxcs_own_tools_show_the_pitfalls_that_this_crate_avoids"];
 
 /// LXC's own programs have the problems that the crate avoids.
 #[test]
 #[ignore = "deep: nothing of this crate"]
-fn deep_controls() {
+fn deep_lxcs_own_tools_show_the_pitfalls_that_this_crate_avoids() {
     in_node(CONTROLS, &[]);
 }
 
@@ -190,7 +209,7 @@ fn deep_controls() {
 /// as a container.
 #[test]
 #[ignore = "deep: fetches a distribution; needs root and mmdebstrap"]
-fn deep_debian_13() {
+fn deep_container_tests_pass_with_liblxc_6_of_debian_13() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let tree = debian_13(dir.path());
     let exe = std::env::current_exe().unwrap();
@@ -209,7 +228,13 @@ fn deep_debian_13() {
         .start_for_test();
     let Some(lab) = lab else { return };
     let node = lab.node("node1");
-    let tests = [&["deep::inner_is_liblxc_6"], CONTROLS, INNER, MORE].concat();
+    let tests = [
+        &["deep::inner_the_node_has_liblxc_6"],
+        CONTROLS,
+        INNER,
+        MORE,
+    ]
+    .concat();
     run_inner(&node, &tests, &[]);
 }
 
@@ -243,7 +268,7 @@ fn debian_13(dir: &Path) -> PathBuf {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_is_liblxc_6() {
+fn inner_the_node_has_liblxc_6() {
     let version = store("version").liblxc_version();
     assert_eq!(version.major, 6, "{version}");
 }
@@ -252,7 +277,7 @@ fn inner_is_liblxc_6() {
 /// call, or reports that its creation was interrupted.
 #[test]
 #[ignore = "deep: cuts the power of a node many times"]
-fn deep_power_cuts() {
+fn deep_a_power_cut_leaves_containers_old_new_or_marked_partial() {
     let lab = Lab::builder()
         .name("lxc-rs-power")
         .packages(["btrfs-progs", "busybox-static", "lxc"])
@@ -262,12 +287,13 @@ fn deep_power_cuts() {
         .start_for_test();
     let Some(lab) = lab else { return };
     let node = lab.node("node1");
-    node.run_test("deep::inner_before_power_cuts").unwrap();
+    node.run_test("deep::inner_creates_a_container_with_two_snapshots_for_the_power_cuts")
+        .unwrap();
     let exe = std::env::current_exe().unwrap();
     for seed in 0..count("LXC_RS_CUTS", 20) as u64 {
         let test = [
             "--exact",
-            "deep::inner_until_power_cut",
+            "deep::inner_creates_clones_and_restores_until_the_power_cut",
             "--include-ignored",
         ];
         let victim = uml_lab::Command::new(&exe).args(test).arg("--nocapture");
@@ -284,7 +310,8 @@ fn deep_power_cuts() {
         std::thread::sleep(Duration::from_millis(seed * 377 % 4000));
         node.power_cut(seed).unwrap();
         node.boot().unwrap();
-        node.run_test("deep::inner_after_power_cut").unwrap();
+        node.run_test("deep::inner_after_a_power_cut_containers_are_whole_or_marked_partial")
+            .unwrap();
     }
 }
 
@@ -293,7 +320,7 @@ const TWO: [&str; 2] = ["one", "two"];
 /// A container in one of two conditions, each of which has a snapshot.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_before_power_cuts() {
+fn inner_creates_a_container_with_two_snapshots_for_the_power_cuts() {
     let store = store("power");
     let mut m1 = create(&store, "m1");
     for version in TWO {
@@ -312,7 +339,7 @@ fn inner_before_power_cuts() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_until_power_cut() {
+fn inner_creates_clones_and_restores_until_the_power_cut() {
     let store = mounted_store("power");
     let mut m1 = Container::open(&store, "m1").unwrap();
     println!("begins");
@@ -341,7 +368,7 @@ fn inner_until_power_cut() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_after_power_cut() {
+fn inner_after_a_power_cut_containers_are_whole_or_marked_partial() {
     let store = mounted_store("power");
     for listed in list(&store).unwrap() {
         match &listed.container {

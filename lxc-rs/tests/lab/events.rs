@@ -140,7 +140,7 @@ impl Drop for Oracle {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_events() {
+fn inner_blocking_and_tokio_streams_report_every_state_change() {
     let twins: [(_, Twin); 2] = [
         (store("blocking"), Events::Blocking),
         (store("tokio"), Events::tokio),

@@ -44,7 +44,7 @@ fn kind<T: std::fmt::Debug>(result: lxc_rs::Result<T>) -> ErrorKind {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_cgroup_and_configuration() {
+fn inner_cgroup_items_and_running_config_need_a_running_container() {
     let store = store("cgroup");
     let mut m1 = create(&store, "m1");
     assert_eq!(kind(m1.cgroup_item("pids.max")), ErrorKind::NotRunning);
@@ -103,7 +103,7 @@ fn inner_cgroup_and_configuration() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_network() {
+fn inner_interfaces_are_listed_and_moved_into_and_out_of_a_container() {
     let store = store("network");
     let ip = |arguments: &[&str]| oracle("ip", arguments);
     let _ = Command::new("ip").args(["link", "del", "out0"]).output();
@@ -181,7 +181,7 @@ fn inner_network() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_devices_and_mounts() {
+fn inner_devices_and_mounts_are_added_to_a_running_container() {
     let store = store("devices");
     // As on hosts with systemd; otherwise mounts could not be passed in.
     let root = |flag| {
@@ -269,7 +269,7 @@ fn inner_devices_and_mounts() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_console() {
+fn inner_ttys_carry_input_and_output_and_the_console_log_is_read() {
     let store = store("console");
     let m1 = configured(
         &store,
@@ -338,7 +338,7 @@ fn inner_console() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_reboot() {
+fn inner_reboot_replaces_init_and_is_unknown_if_the_signal_is_ignored() {
     let store = store("reboot");
     let m1 = configured(&store, "m1", &[("lxc.signal.reboot", "SIGTERM")]);
     assert_eq!(kind(m1.reboot(LONG)), ErrorKind::NotRunning);
@@ -369,7 +369,7 @@ fn inner_reboot() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_foreground() {
+fn inner_a_foreground_start_reports_the_exit_status_of_init() {
     let store = store("foreground");
     let m1 = configured(&store, "m1", &[("lxc.console.buffer.size", "65536")]);
     let run = |script: &str| StartOptions::new().command(["/bin/sh", "-c", script]);
@@ -405,7 +405,7 @@ fn inner_foreground() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_attach_options() {
+fn inner_attach_applies_namespace_user_environment_and_capability_options() {
     let store = store("options");
     let m1 = create(&store, "m1");
     start(&m1);
@@ -537,7 +537,7 @@ fn inner_attach_options() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_checkpoint() {
+fn inner_checkpoint_and_restore_without_criu_fail_as_unsupported() {
     let store = store("checkpoint");
     let m1 = create(&store, "m1");
     let images = store.as_path().join("images");
@@ -569,7 +569,7 @@ fn inner_checkpoint() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_template() {
+fn inner_a_template_creates_a_container_and_a_failing_one_leaves_nothing() {
     let store = store("template");
     let entries = || fs::read_dir(store.as_path()).unwrap().count();
     let script = |called: &str, text: &str| {
@@ -643,7 +643,7 @@ fn inner_template() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_bad_input() {
+fn inner_a_missing_rootfs_container_or_cgroup_gives_a_specific_error() {
     let store = store("bad");
     let m1 = create(&store, "m1");
     create(&store, "m2");
@@ -759,7 +759,7 @@ fn inner_bad_input() {
 /// Paths and names with characters that are special in files and socket names.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_odd_paths() {
+fn inner_containers_work_with_spaces_and_very_long_paths_and_names() {
     let store = store("odd");
     // A space, which lxc-ls prints like any other character; and names that are
     // listed but refused.
@@ -870,7 +870,7 @@ nix::ioctl_readwrite!(give_answer, b'!', 1, libc::seccomp_notif_resp);
 #[test]
 #[ignore = "runs inside a node"]
 #[allow(unsafe_code, reason = "two ioctls of seccomp")]
-fn inner_seccomp() {
+fn inner_the_seccomp_notify_fd_lets_the_caller_answer_a_system_call() {
     let store = store("seccomp");
     let profile = store.as_path().join("profile");
     fs::write(&profile, "2\ndenylist\nswapoff notify\n").unwrap();

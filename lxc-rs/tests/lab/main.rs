@@ -38,60 +38,60 @@ use nix::unistd::Pid;
 /// The tests inside the node, one after the other: each is a process of its
 /// own, and some change the system for the others.
 const INNER: &[&str] = &[
-    "inner_first_container",
-    "inner_life",
-    "inner_attach",
-    "inner_config",
-    "inner_traps",
-    "inner_corrupt",
-    "inner_partial",
-    "inner_create",
-    "inner_killed",
-    "inner_sigchld",
-    "inner_threads",
-    "inner_leaks",
-    "deadlines::inner_deadlines",
-    "spellings::inner_spellings",
-    "inner_shutdown_ignored",
-    "inner_unmount",
-    "inner_own_log_file",
-    "inner_no_permission",
+    "inner_the_readme_example_starts_a_confined_container",
+    "inner_a_container_is_created_started_frozen_stopped_and_destroyed",
+    "inner_attach_passes_streams_and_status_and_kills_at_the_deadline",
+    "inner_config_items_are_read_set_and_saved_and_bad_keys_refused",
+    "inner_known_liblxc_pitfalls_are_avoided_or_reported_as_errors",
+    "inner_a_corrupt_configuration_is_refused_and_listed_as_broken",
+    "inner_a_partial_create_blocks_open_and_start_until_discarded",
+    "inner_create_copies_the_tree_or_fails_and_leaves_nothing",
+    "inner_killing_the_caller_during_create_leaves_no_container",
+    "inner_containers_work_when_the_caller_ignores_sigchld",
+    "inner_threads_run_containers_concurrently_and_one_racing_start_wins",
+    "inner_start_stop_cycles_leak_no_descriptor_cgroup_memory_or_helper",
+    "deadlines::inner_every_call_returns_by_its_deadline_while_the_monitor_hangs",
+    "spellings::inner_a_container_reached_by_symlink_or_bind_mount_starts_only_once",
+    "inner_shutdown_is_unknown_if_init_ignores_the_halt_signal",
+    "inner_the_store_can_be_unmounted_right_after_a_stop",
+    "inner_a_configured_log_file_is_written_and_errors_keep_their_causes",
+    "inner_an_unprivileged_user_cannot_open_or_start_roots_container",
 ];
 
 #[test]
-fn real_containers() {
+fn container_tests_of_the_first_group_pass_on_a_node() {
     in_node(INNER, &[]);
 }
 
 /// Later tests, on a node of their own.
 const MORE: &[&str] = &[
-    "snapshots::inner_snapshot",
-    "snapshots::inner_restore",
-    "snapshots::inner_clone",
-    "snapshots::inner_rename",
-    "snapshots::inner_other_drivers",
-    "snapshots::inner_other_files_and_inits",
-    "live::inner_cgroup_and_configuration",
-    "live::inner_network",
-    "live::inner_devices_and_mounts",
-    "live::inner_console",
-    "live::inner_reboot",
-    "live::inner_foreground",
-    "live::inner_attach_options",
-    "live::inner_checkpoint",
-    "live::inner_template",
-    "live::inner_bad_input",
-    "live::inner_odd_paths",
-    "live::inner_seccomp",
-    "stats::inner_stats",
-    "events::inner_events",
-    "oracles::inner_oracles",
-    "unprivileged::inner_unprivileged",
-    "unprivileged::inner_by_a_user",
+    "snapshots::inner_a_stopped_container_is_snapshotted_and_listed_as_by_lxc_snapshot",
+    "snapshots::inner_restore_brings_back_the_snapshots_files_and_configuration",
+    "snapshots::inner_a_clone_is_a_subvolume_with_its_own_host_name_and_mac",
+    "snapshots::inner_rename_keeps_the_subvolume_and_moves_the_snapshots",
+    "snapshots::inner_restore_with_the_dir_driver_needs_allow_copy",
+    "snapshots::inner_rootfs_options_are_refused_and_other_configs_and_lxc_init_work",
+    "live::inner_cgroup_items_and_running_config_need_a_running_container",
+    "live::inner_interfaces_are_listed_and_moved_into_and_out_of_a_container",
+    "live::inner_devices_and_mounts_are_added_to_a_running_container",
+    "live::inner_ttys_carry_input_and_output_and_the_console_log_is_read",
+    "live::inner_reboot_replaces_init_and_is_unknown_if_the_signal_is_ignored",
+    "live::inner_a_foreground_start_reports_the_exit_status_of_init",
+    "live::inner_attach_applies_namespace_user_environment_and_capability_options",
+    "live::inner_checkpoint_and_restore_without_criu_fail_as_unsupported",
+    "live::inner_a_template_creates_a_container_and_a_failing_one_leaves_nothing",
+    "live::inner_a_missing_rootfs_container_or_cgroup_gives_a_specific_error",
+    "live::inner_containers_work_with_spaces_and_very_long_paths_and_names",
+    "live::inner_the_seccomp_notify_fd_lets_the_caller_answer_a_system_call",
+    "stats::inner_stats_match_the_cgroup_and_network_counters_of_the_kernel",
+    "events::inner_blocking_and_tokio_streams_report_every_state_change",
+    "oracles::inner_queries_match_lxc_ls_lxc_info_and_lxc_config",
+    "unprivileged::inner_an_id_mapped_container_gets_shifted_owners_and_runs",
+    "unprivileged::inner_tests_of_an_ordinary_user_pass_at_each_stage_of_host_setup",
 ];
 
 #[test]
-fn more_of_real_containers() {
+fn container_tests_of_the_second_group_pass_on_a_node() {
     in_node(MORE, &[]);
 }
 
@@ -100,7 +100,7 @@ fn more_of_real_containers() {
 /// The program of the README, at the paths that it names.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_first_container() {
+fn inner_the_readme_example_starts_a_confined_container() {
     let store = store("first");
     let (place, image) = ("/srv/store1/containers", Path::new("/srv/images/debian"));
     bind_mount(store.as_path(), Path::new(place));
@@ -158,7 +158,7 @@ fn inner_first_container() {
 }
 
 #[test]
-fn the_readme_has_the_example() {
+fn the_readme_contains_the_code_of_the_first_container_example() {
     let (readme, example) = (
         include_str!("../../README.md"),
         include_str!("../../examples/first_container.rs"),
@@ -169,7 +169,7 @@ fn the_readme_has_the_example() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_life() {
+fn inner_a_container_is_created_started_frozen_stopped_and_destroyed() {
     let store = store("life");
     assert!(store.is_btrfs().unwrap());
     let m1 = create(&store, "m1");
@@ -266,7 +266,7 @@ fn inner_life() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_attach() {
+fn inner_attach_passes_streams_and_status_and_kills_at_the_deadline() {
     let store = store("attach");
     let m1 = create(&store, "m1");
     let command = AttachCommand::new("true");
@@ -352,7 +352,7 @@ fn inner_attach() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_config() {
+fn inner_config_items_are_read_set_and_saved_and_bad_keys_refused() {
     let store = store("config");
     let mut m1 = create(&store, "m1");
     assert_eq!(m1.config_item("lxc.uts.name").unwrap().unwrap(), "m1");
@@ -440,7 +440,7 @@ fn inner_config() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_traps() {
+fn inner_known_liblxc_pitfalls_are_avoided_or_reported_as_errors() {
     let store = store("traps");
     let m1 = create(&store, "m1");
     let path = store.as_path();
@@ -582,7 +582,7 @@ fn inner_traps() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_corrupt() {
+fn inner_a_corrupt_configuration_is_refused_and_listed_as_broken() {
     let store = store("corrupt");
     let dir = store.as_path();
     let config = |name: &str, text: &[u8]| {
@@ -651,7 +651,7 @@ fn inner_corrupt() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_partial() {
+fn inner_a_partial_create_blocks_open_and_start_until_discarded() {
     let store = store("partial");
     let m1 = create(&store, "m1");
     let marker = m1.dir().join("partial");
@@ -710,7 +710,7 @@ fn inner_partial() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_create() {
+fn inner_create_copies_the_tree_or_fails_and_leaves_nothing() {
     let store = store("create");
     let entries = || fs::read_dir(store.as_path()).unwrap().count();
 
@@ -839,10 +839,10 @@ fn inner_create() {
     assert_eq!(fs::read_dir(elsewhere.as_path()).unwrap().count(), 0);
 }
 
-/// Runs in a process of its own, which `inner_killed` kills.
+/// Runs in a process of its own, which `inner_killing_the_caller_during_create_leaves_no_container` kills.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_killed_victim() {
+fn inner_hangs_in_create_until_the_parent_kills_it() {
     let store = LxcPath::new(mounted().join("killed")).unwrap();
     let spec = spec(&name("m1")).populate_send(|rootfs: &Path| {
         minimal(rootfs)?;
@@ -854,10 +854,14 @@ fn inner_killed_victim() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_killed() {
+fn inner_killing_the_caller_during_create_leaves_no_container() {
     let store = store("killed");
     let mut victim = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "inner_killed_victim", "--include-ignored"])
+        .args([
+            "--exact",
+            "inner_hangs_in_create_until_the_parent_kills_it",
+            "--include-ignored",
+        ])
         .spawn()
         .unwrap();
     let deadline = Instant::now() + LONG;
@@ -879,7 +883,7 @@ fn inner_killed() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_sigchld() {
+fn inner_containers_work_when_the_caller_ignores_sigchld() {
     // SAFETY: sets a disposition, installs no handler.
     #[allow(unsafe_code, reason = "the disposition of this process is the subject")]
     unsafe {
@@ -901,7 +905,7 @@ fn inner_sigchld() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_threads() {
+fn inner_threads_run_containers_concurrently_and_one_racing_start_wins() {
     let store = store("threads");
     let shared = create(&store, "shared");
     std::thread::scope(|scope| {
@@ -955,7 +959,7 @@ fn inner_threads() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_leaks() {
+fn inner_start_stop_cycles_leak_no_descriptor_cgroup_memory_or_helper() {
     let store = store("leaks");
     let cycle = |nth: usize| {
         let mut m1 = create(&store, "m1");
@@ -996,7 +1000,7 @@ fn inner_leaks() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_shutdown_ignored() {
+fn inner_shutdown_is_unknown_if_init_ignores_the_halt_signal() {
     let store = store("ignored");
     let m1 = create(&store, "m1");
     // A shell as init that does not react to the halt signal.
@@ -1026,7 +1030,7 @@ fn inner_shutdown_ignored() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_unmount() {
+fn inner_the_store_can_be_unmounted_right_after_a_stop() {
     let store = store("unmount");
     // liblxc keeps the log file open in the objects that have read this item.
     let mut creator = create(&store, "m1");
@@ -1077,7 +1081,7 @@ fn inner_unmount() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_own_log_file() {
+fn inner_a_configured_log_file_is_written_and_errors_keep_their_causes() {
     let store = store("log");
     let mut m1 = create(&store, "m1");
     let log = store.as_path().join("m1.log");
@@ -1100,7 +1104,7 @@ fn inner_own_log_file() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_no_permission() {
+fn inner_an_unprivileged_user_cannot_open_or_start_roots_container() {
     let store = store("permission");
     let m1 = create(&store, "m1");
     // Another user, permanently: this process does nothing else.

@@ -9,7 +9,7 @@ use crate::common::*;
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_oracles() {
+fn inner_queries_match_lxc_ls_lxc_info_and_lxc_config() {
     let store = store("oracles");
     let path = store.as_path().to_str().unwrap();
     let grouped = spec(&name("web"))
@@ -136,7 +136,7 @@ fn inner_oracles() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_many() {
+fn inner_many_clones_are_listed_with_their_states_as_by_lxc_ls() {
     let store = store("many");
     let path = store.as_path().to_str().unwrap();
     let (defined, running) = (count("LXC_RS_DEFINED", 4), count("LXC_RS_RUNNING", 2));

@@ -45,7 +45,7 @@ fn make_subvolume(path: &Path) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_snapshot() {
+fn inner_a_stopped_container_is_snapshotted_and_listed_as_by_lxc_snapshot() {
     let store = store("snapshot");
     let path = store.as_path().to_str().unwrap();
     let m1 = with_address(&store, "m1");
@@ -138,7 +138,7 @@ fn inner_snapshot() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_restore() {
+fn inner_restore_brings_back_the_snapshots_files_and_configuration() {
     let store = store("restore");
     let m1 = with_address(&store, "m1");
     let rootfs = m1.dir().join("rootfs");
@@ -244,7 +244,7 @@ fn inner_restore() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_clone() {
+fn inner_a_clone_is_a_subvolume_with_its_own_host_name_and_mac() {
     let store = store("clone");
     let m1 = with_address(&store, "m1");
     let plain = CloneOptions::new();
@@ -390,7 +390,7 @@ fn inner_clone() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_rename() {
+fn inner_rename_keeps_the_subvolume_and_moves_the_snapshots() {
     let store = store("rename");
     let m1 = create(&store, "m1");
     m1.snapshot(&SnapshotOptions::new(), LONG)
@@ -461,7 +461,7 @@ fn done<T>(outcome: lxc_rs::Result<lxc_rs::Outcome<T>>) -> T {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_other_drivers() {
+fn inner_restore_with_the_dir_driver_needs_allow_copy() {
     let store = store("drivers");
     let d1 = of_driver_dir(&store, "d1");
     let file = d1.dir().join("rootfs/root/file");
@@ -582,7 +582,7 @@ fn inner_other_drivers() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_other_files_and_inits() {
+fn inner_rootfs_options_are_refused_and_other_configs_and_lxc_init_work() {
     let store = store("others");
     let mut m1 = create(&store, "m1");
     // Options without an effect are refused.

@@ -17,7 +17,7 @@ use crate::common::*;
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_spellings() {
+fn inner_a_container_reached_by_symlink_or_bind_mount_starts_only_once() {
     let store = store("spellings");
     let real = store.as_path().to_str().unwrap();
     let spec = spec(&name("m1")).config("lxc.signal.reboot", "SIGTERM");

@@ -9,7 +9,7 @@ use crate::common::*;
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_stats() {
+fn inner_stats_match_the_cgroup_and_network_counters_of_the_kernel() {
     let store = store("stats");
     let m1 = create(&store, "m1");
     assert_eq!(m1.stats().unwrap_err().kind(), ErrorKind::NotRunning);

@@ -67,7 +67,7 @@ fn attribute(file: &Path, attribute: &str) -> String {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_unprivileged() {
+fn inner_an_id_mapped_container_gets_shifted_owners_and_runs() {
     let store = store("unprivileged");
     let ranges = "root:100000:65536\n";
     fs::write("/etc/subuid", ranges).unwrap();
@@ -216,7 +216,7 @@ const KEEPER: u32 = 1000;
 /// Does the part that needs an administrator, and runs the rest as that user.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_by_a_user() {
+fn inner_tests_of_an_ordinary_user_pass_at_each_stage_of_host_setup() {
     let place = store("keeper");
     let (runtime, cgroup) = ("/run/user/1000", "/sys/fs/cgroup/keeper");
     let append = |file: &str, line: &str| {
@@ -281,12 +281,21 @@ fn inner_by_a_user() {
     lchown(root.join("own"), Some(KEEPER), Some(KEEPER)).unwrap();
 
     let usual = "/usr/sbin:/usr/bin:/sbin:/bin";
-    as_keeper("unprivileged::inner_keeper_without_programs", "/nowhere");
-    as_keeper("unprivileged::inner_keeper_refused", usual);
+    as_keeper(
+        "unprivileged::inner_create_by_a_user_fails_cleanly_without_newuidmap",
+        "/nowhere",
+    );
+    as_keeper(
+        "unprivileged::inner_a_user_without_id_ranges_or_mount_option_is_told_what_is_missing",
+        usual,
+    );
     let _ = fs::remove_dir_all(place.as_path().join("m1"));
     fs::write(format!("{cgroup}/cgroup.procs"), &own).unwrap();
     remount("user_subvol_rm_allowed");
-    as_keeper("unprivileged::inner_keeper", usual);
+    as_keeper(
+        "unprivileged::inner_an_ordinary_user_creates_restores_and_destroys_containers",
+        usual,
+    );
     fs::write("/sys/fs/cgroup/cgroup.procs", &own).unwrap();
 }
 
@@ -304,7 +313,7 @@ fn furnish_simply(rootfs: &Path) -> std::io::Result<()> {
 /// Without the administrator's part, each missing item is reported by name.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_keeper_refused() {
+fn inner_a_user_without_id_ranges_or_mount_option_is_told_what_is_missing() {
     let store = LxcPath::new(std::env::var_os("LXC_RS_STORE").unwrap()).unwrap();
     let error = |spec| Container::create(&store, spec, LONG).unwrap_err();
     let bad = error(spec(&name("m1")));
@@ -326,7 +335,7 @@ fn inner_keeper_refused() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_keeper_without_programs() {
+fn inner_create_by_a_user_fails_cleanly_without_newuidmap() {
     let store = LxcPath::new(std::env::var_os("LXC_RS_STORE").unwrap()).unwrap();
     let bad = Container::create(&store, mapped("m1"), LONG).unwrap_err();
     assert!(
@@ -338,7 +347,7 @@ fn inner_keeper_without_programs() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_keeper() {
+fn inner_an_ordinary_user_creates_restores_and_destroys_containers() {
     assert_eq!(nix::unistd::geteuid().as_raw(), KEEPER);
     let store = LxcPath::new(std::env::var_os("LXC_RS_STORE").unwrap()).unwrap();
     let owner = |container: &Container, file: &str| {

@@ -476,7 +476,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stacked_device_has_a_name() {
+    fn a_stacked_device_is_shown_with_its_device_mapper_name_or_raid_level() {
         let dir = tempfile::tempdir().unwrap();
         for (device, file, text) in [
             ("dm-0", "dm/name", "vg-data\n"),
@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_and_their_disk_are_relatives() {
+    fn relatives_are_the_partitions_of_a_disk_or_the_disk_of_a_partition() {
         let dir = tempfile::tempdir().unwrap();
         let disk = dir.path().join("devices/c0!d0");
         for (name, partition) in [("c0!d0p1", true), ("c0!d0p2", true), ("queue", false)] {
@@ -522,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_does_not_write_to_the_terminal_by_its_name() {
+    fn control_characters_in_a_process_name_are_escaped() {
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join("e\x1b[31mvil\nok");
         std::os::unix::fs::symlink("/bin/sleep", &program).unwrap();
@@ -551,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn processes_are_looked_at_once_for_all_questions() {
+    fn one_scan_of_the_processes_serves_repeated_queries() {
         let begun = reads();
         let look = Look::new().unwrap();
         let looked = reads();
@@ -568,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_holds_the_root() {
+    fn the_test_process_is_found_as_a_holder_of_the_root_mount() {
         let found = of_mount(Path::new("/")).unwrap();
         let me = std::process::id();
         assert!(

@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn monitors_of_containers() {
+    fn an_lxc_monitors_command_line_yields_lxcpath_and_container() {
         let found = lxc_monitor(b"[lxc monitor] /srv/store 1/lxc web1\0\0\0").unwrap();
         assert_eq!(found.lxcpath, Path::new("/srv/store 1/lxc"));
         assert_eq!(found.container, "web1");
@@ -248,14 +248,14 @@ mod tests {
     }
 
     #[test]
-    fn threads_of_the_kernel_hold_nothing() {
+    fn kernel_threads_are_skipped_in_the_scan() {
         // The parent of all others, where the caller sees them.
         assert!(look_at(2).is_none_or(|process| process.comm != "kthreadd"));
         assert!(look_at(std::process::id()).is_some());
     }
 
     #[test]
-    fn maps() {
+    fn a_maps_line_yields_device_and_path_unless_it_is_anonymous() {
         let line = b"7f00-7f01 r-xp 00001000 00:2a 257                 /srv/a b/lib.so";
         let map = parse_map(line).unwrap();
         assert_eq!(map.range, b"7f00-7f01");

@@ -353,7 +353,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names() {
+    fn invalid_interface_names_are_refused() {
         for wrong in ["", ".", "..", "a b", "a/b", "a:b", "sixteen-bytes-xx"] {
             assert_eq!(
                 set_up(wrong).unwrap_err().kind(),
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn the_loopback_is_there() {
+    fn the_loopback_is_listed_and_an_unknown_link_is_not_found() {
         let links = list().unwrap();
         let lo = links.iter().find(|link| link.name == "lo").unwrap();
         assert_eq!((lo.index, lo.kind.as_deref()), (1, None));

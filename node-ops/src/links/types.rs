@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mac_addresses() {
+    fn mac_addresses_are_parsed_and_malformed_ones_refused() {
         let mac: MacAddress = "52:54:00:AB:cd:01".parse().unwrap();
         assert_eq!(mac.to_string(), "52:54:00:ab:cd:01");
         for wrong in [
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses() {
+    fn cidr_addresses_are_parsed_and_malformed_ones_refused() {
         let cidr: Cidr = "10.1.0.5/24".parse().unwrap();
         assert_eq!(
             (cidr.to_string().as_str(), cidr.prefix()),

@@ -326,7 +326,7 @@ mod tests {
     /// `ip link add ve0 type veth peer name ve1` has these bytes, by linux/rtnetlink.h.
     #[test]
     #[cfg(target_endian = "little")]
-    fn a_request_has_the_kernels_form() {
+    fn a_veth_request_has_the_bytes_that_rtnetlink_defines() {
         let end = attr(1u16, link(0, attrs([attr(Ifla::Ifname, "ve1")])));
         let info = attrs([
             attr(IflaInfo::Kind, "veth"),
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_built_is_read_back() {
+    fn built_link_and_address_messages_parse_to_the_same_values() {
         let link = read_link(body(&veth())).unwrap();
         assert_eq!((link.index, link.name.as_str(), link.up), (7, "ve0", true));
         assert_eq!((link.mtu, link.kind.as_deref()), (Some(1500), Some("veth")));
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn cuts_are_refused() {
+    fn truncated_messages_are_refused() {
         for bytes in [veth(), address_of_it(), refusal()] {
             for cut in 1..bytes.len() {
                 assert!(messages(&bytes[..cut], 9).is_err(), "accepted {cut} bytes");
@@ -382,7 +382,7 @@ mod tests {
     /// A length that is too small or too large is an error or is skipped, and
     /// reading ends.
     #[test]
-    fn no_byte_makes_it_panic() {
+    fn a_corrupted_byte_in_a_message_does_not_panic() {
         assert!(messages(&[0; 16], 0).is_err());
         for bytes in [veth(), address_of_it(), refusal()] {
             for at in 0..bytes.len() {
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn answers() {
+    fn an_ack_yields_its_errno_and_extended_text() {
         let text = Some("name taken".into());
         assert_eq!(
             messages(&refusal(), 9).unwrap(),

@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_of_dependencies() {
+    fn module_files_are_listed_with_dependencies_first() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(
             dir.path().join("modules.dep"),
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn soft_dependencies_are_before_and_after() {
+    fn soft_dependencies_are_parsed_into_pre_and_post_lists() {
         let dir = tempfile::tempdir().unwrap();
         let index = |text: &str| {
             fs::write(dir.path().join("modules.dep"), "x/drbd.ko:\n").unwrap();
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_index() {
+    fn without_modules_dep_a_module_is_searched_by_file_name() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("kernel/x")).unwrap();
         fs::write(dir.path().join("kernel/x/a-b.ko"), "not elf").unwrap();

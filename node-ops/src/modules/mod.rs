@@ -299,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters() {
+    fn module_parameters_are_quoted_and_malformed_ones_refused() {
         let line = parameter_string("m", &[("a", "1"), ("b", "x y"), ("c", "")]).unwrap();
         assert_eq!(line.to_str().unwrap(), "a=1 b=\"x y\" c=");
         for wrong in [("a", "x\"y"), ("a b", "x"), ("", "x"), ("a", "x\ny")] {
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stay_in_their_directory() {
+    fn module_and_parameter_names_that_are_not_plain_words_are_refused() {
         for wrong in ["", "../x", "a/b", "a b", "a.ko"] {
             assert_eq!(
                 is_loaded(wrong).unwrap_err().kind(),

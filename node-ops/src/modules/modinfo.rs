@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_values() {
+    fn modinfo_values_are_read_by_key_and_damaged_elf_files_do_not_panic() {
         let elf = module(b"license=GPL\0depends=a,b\0depends_not=x\0parm=x:y=z\0");
         assert_eq!(values(&elf, "depends").unwrap(), [b"a,b"]);
         assert_eq!(values(&elf, "parm").unwrap(), [b"x:y=z"]);

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields() {
+    fn superblock_fields_are_parsed_and_a_truncated_block_is_refused() {
         let mut block = vec![0u8; SUPERBLOCK_LEN];
         assert_eq!(parse(&block), None);
         block[64..72].copy_from_slice(MAGIC);

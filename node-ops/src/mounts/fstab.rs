@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_parameters_reach_btrfs() {
+    fn fstab_only_options_are_not_passed_to_btrfs() {
         let list = "defaults, noatime,,nofail,x-systemd.requires=a.service,comment=x,\
                     context=\"a:b:c0,c1\",subvolid=256,subvol=/@,ssd";
         let options = MountOptions::new().fstab(list);

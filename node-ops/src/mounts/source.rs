@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_paths_of_block_devices() {
+    fn a_mount_source_that_is_not_a_block_device_path_is_refused() {
         for wrong in [
             "LABEL=store1",
             "uuid=0f8a",

@@ -194,7 +194,7 @@ mod tests {
         - btrfs /dev/drbd0 rw,space_cache=v2,subvolid=256,subvol=/sub\\040vol";
 
     #[test]
-    fn a_line() {
+    fn a_mountinfo_line_is_parsed_into_its_fields() {
         let mount = &parse(LINE).unwrap()[0];
         assert_eq!((mount.id, mount.parent), (36, 35));
         assert_eq!(
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_kept() {
+    fn a_non_utf8_mount_point_keeps_its_bytes() {
         let line = b"1 0 8:1 / /caf\xe9 rw - ext4 none rw,errors=remount-ro\n";
         let mount = &parse(line).unwrap()[0];
         assert_eq!(mount.mount_point.as_os_str().as_bytes(), b"/caf\xe9");
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn escapes() {
+    fn octal_escapes_are_decoded_and_invalid_ones_kept() {
         for (field, expected) in [
             (&b"a\\040b"[..], &b"a b"[..]),
             (b"\\012", b"\n"),
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_lines_are_refused() {
+    fn truncated_mountinfo_lines_are_refused() {
         let last = LINE.iter().rposition(|&b| b == b' ').unwrap();
         for cut in 1..last {
             assert!(parse(&LINE[..cut]).is_err(), "accepted {cut} bytes");
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn descriptors() {
+    fn the_mount_id_is_parsed_from_fdinfo() {
         assert_eq!(
             fdinfo_mount_id("pos:\t0\nflags:\t02\nmnt_id:\t29\nino:\t3\n"),
             Some(29)
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn this_host() {
+    fn the_hosts_table_has_the_root_mount_and_the_own_namespace_comes_first() {
         assert!(
             table()
                 .unwrap()

@@ -457,7 +457,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn root_of_options() {
+    fn the_subvolume_option_is_normalized_to_an_absolute_mount_root() {
         for (subvolume, root) in [
             ("a/b", "/a/b"),
             ("/a/b/", "/a/b"),

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_current_state_is_repeated() {
+    fn only_the_alert_of_the_current_state_is_resent() {
         let (firing, r0) = (&mut FiringAlerts::default(), &BTreeSet::from(["r0".into()]));
         for event in [Event::Degraded, Event::Degraded, Event::TakeoverBegun] {
             assert_eq!(post(firing, event, Severity::Warning), [(event, true)]);

@@ -11,14 +11,14 @@ fn render(snapshot: Snapshot) -> String {
 }
 
 #[test]
-fn a_resync_is_stated_once() {
+fn resync_progress_is_shown_only_once() {
     let page = render(state("resync")).to_lowercase();
     assert_eq!(page.matches("resync").count(), 1, "{page}");
     assert_eq!(page.matches("<progress").count(), 1, "{page}");
 }
 
 #[test]
-fn links_show_their_state() {
+fn replication_links_are_styled_by_their_state() {
     for (name, class, links) in [
         ("well", "well", 1),
         ("resync", "degraded", 1),

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn the_database_stores_nothing_for_a_writer_that_has_left() {
+    fn database_stores_no_record_for_a_disconnected_writer() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("records.db");
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_does_the_workload_and_a_signal_ends_it() {
+    fn workload_stores_no_record_for_a_disconnected_writer_and_ends_on_sigterm() {
         let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         let program = dir.path().join("workload");
         std::fs::write(&program, crate::stage::WORKLOAD).unwrap();

@@ -336,7 +336,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_engine_notices_in_its_own_way() {
+    fn loss_is_timed_from_the_drbd_log_for_etcd_and_corosync_for_pacemaker() {
         let seen = [
             (
                 1500,
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_were_never_seen_are_named() {
+    fn loss_summary_prints_never_for_phases_that_were_not_observed() {
         let seen = |noticed, answered| Loss {
             noticed: Some(noticed),
             answered: Some(answered),

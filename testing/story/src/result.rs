@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn the_picture_tells_what_became_of_a_node() {
+    fn svg_shows_the_boot_role_and_power_changes_of_a_node() {
         let mut mounted = step(1300, 100, "node1", "  mount /dev/drbd0 at /srv");
         mounted.step = Some("mount".into());
         let steps = vec![
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn ways_to_hand_over_are_compared_by_their_medians() {
+    fn switchover_methods_are_compared_by_their_median_downtime() {
         let downtimes = [
             (Cause::Planned, 700),
             (Cause::Planned, 600),
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_downtimes_stand_for_themselves() {
+    fn result_reports_the_first_handover_and_first_takeover_downtime() {
         let downtime = |cause, ms| Downtime {
             cause,
             service: "app",

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_of_the_kernel_is_told_from_one_of_a_person() {
+    fn usage_is_shown_for_options_or_no_arguments_but_not_for_drbd_events() {
         let ask = |event: &str| usage(Some(OsStr::new(event)));
         assert_eq!(usage(None), Some(2));
         assert_eq!(

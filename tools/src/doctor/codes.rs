@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_code_of_the_manual_has_one_meaning() {
+    fn each_code_in_the_manual_is_defined_exactly_once() {
         let own = ha_failover::Code::ALL.iter().map(|code| code.as_str());
         let known = Vec::from_iter(own.chain(CODES.iter().map(|(code, _)| *code)));
         for page in [

@@ -277,7 +277,7 @@ fn consume<'a>(pattern: &'a [char], letter: &char) -> Option<&'a [char]> {
 mod tests {
 
     #[test]
-    fn patterns() {
+    fn glob_patterns_match_stars_question_marks_and_character_classes() {
         let fits = |pattern: &str, name: &str| {
             let letters = |text: &str| text.chars().collect::<Vec<_>>();
             super::fits(&letters(pattern), &letters(name))

@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_away_is_red_and_has_its_length() {
+    fn svg_shows_each_downtime_with_its_length_and_escapes_titles() {
         let mut picture = Picture {
             title: "r0 <moves>".into(),
             parts: vec![(0, "first".into()), (10, "second & last".into())],
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn events_of_a_move_become_lanes() {
+    fn switchover_events_become_node_states_and_service_downtime() {
         let mut picture = Picture::default();
         picture.begin_switchover(Some("node1"), "node2");
         for (at, mut event) in [
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn the_journal_is_drawn() {
+    fn journal_operation_becomes_node_states_and_service_downtime() {
         let mount = || json!({"do": "mount", "device": "/dev/drbd0", "target": "/srv/store1"});
         let start = json!({"do": "start-container", "name": "web"});
         let stop = json!({"do": "stop-container", "name": "web"});
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_drawn_as_nothing() {
+    fn empty_picture_renders_as_a_complete_svg() {
         assert!(Picture::default().to_svg().ends_with("</svg>\n"));
     }
 }

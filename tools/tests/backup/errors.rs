@@ -9,7 +9,7 @@ use ha_backup::{PruneOptions, Repository, RestoreSource, Target, TestOptions};
 use crate::fixture::*;
 
 #[test]
-fn errors_have_kinds() {
+fn library_errors_have_specific_kinds_and_empty_runs_fail() {
     let Some(lab) = boot_one_node("backup-errors") else {
         return;
     };
@@ -17,13 +17,15 @@ fn errors_have_kinds() {
     let one = &lab.node("node1");
     take(one);
     send_to(one, &[FILES, "--files"]);
-    one.run_test("errors::inner_error_kinds").unwrap();
-    one.run_test("errors::inner_empty_runs_fail").unwrap();
+    one.run_test("errors::inner_each_library_failure_has_its_error_kind")
+        .unwrap();
+    one.run_test("errors::inner_prune_and_send_without_snapshots_exit_with_1")
+        .unwrap();
 }
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_error_kinds() {
+fn inner_each_library_failure_has_its_error_kind() {
     let at = Repository::new;
     let (all, unknown) = (&at(SNAPSHOTS), &at(SNAPSHOTS).select(["none"]));
     let snapshot = |into: &Repository, lxcpath| {
@@ -82,7 +84,7 @@ fn inner_error_kinds() {
 /// These commands thaw abandoned containers first, so they must not run on the host.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_empty_runs_fail() {
+fn inner_prune_and_send_without_snapshots_exit_with_1() {
     let empty = tempfile::tempdir().unwrap();
     for line in [
         "prune nope --policy 1d",
@@ -101,7 +103,7 @@ fn inner_empty_runs_fail() {
 }
 
 #[test]
-fn messages() {
+fn error_messages_and_exit_statuses_match_the_golden_file() {
     let dir = tempfile::tempdir().unwrap();
     let empty = "em\x1b[31mpty";
     for name in [empty, "other/lib/x", "damaged/web"] {

@@ -12,7 +12,7 @@ use crate::fixture::*;
 //   a second process thaws them; if that was killed too, the next run does. An incomplete container is never mistaken for
 //   a complete one; the next run stops and deletes it, and reports that
 #[test]
-fn killed_runs() {
+fn killed_backup_runs_are_cleaned_up_and_containers_are_thawed() {
     scenario::run(
         || boot_one_node("backup-killed"),
         reset,
@@ -30,14 +30,24 @@ fn snapshot_is_signalled(lab: &Lab) {
     let one = &lab.node("node1");
     start_app(one);
     for (test, state) in [
-        ("stopped_while_frozen", "RUNNING"),
-        ("killed_and_thawed", "RUNNING"),
-        ("killed_while_frozen", "FROZEN"),
+        (
+            "inner_sigterm_during_a_freeze_thaws_the_container_before_exit",
+            "RUNNING",
+        ),
+        (
+            "inner_container_is_thawed_after_sigkill_of_backup_alone",
+            "RUNNING",
+        ),
+        (
+            "inner_sigkill_of_backup_and_its_thaw_process_leaves_the_container_frozen",
+            "FROZEN",
+        ),
     ] {
         one.run_test(&format!("interrupted::{test}")).unwrap();
         assert_eq!(app_state(one), state, "{test}");
     }
-    one.run_test("interrupted::next_snapshot_thaws").unwrap();
+    one.run_test("interrupted::inner_next_snapshot_thaws_a_container_left_frozen")
+        .unwrap();
     assert_eq!(app_state(one), "RUNNING");
 }
 
@@ -71,7 +81,8 @@ fn restore_is_killed(lab: &Lab) {
     take_two(one);
     send_to(one, &[FILES, "--files"]);
     // An interrupted restore is not a container, and the next run deletes it.
-    one.run_test("interrupted::killed_while_restoring").unwrap();
+    one.run_test("interrupted::inner_killed_restore_leaves_a_staging_directory_and_no_container")
+        .unwrap();
     let args = restore_args("/srv/files", "half");
     backup(one, &args);
     let there = || sh(one, &format!("ls -A {STORE}"));
@@ -123,7 +134,7 @@ fn restore_test_is_killed(lab: &Lab) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn next_snapshot_thaws() {
+fn inner_next_snapshot_thaws_a_container_left_frozen() {
     use ha_backup::{Event, Quiescence, Repository};
     let mut events = Vec::new();
     let mut observer = |event: &Event| events.push(event.clone());
@@ -180,7 +191,7 @@ fn signal_while_frozen(
 /// Inside a node.
 #[test]
 #[ignore = "runs inside a node"]
-fn stopped_while_frozen() {
+fn inner_sigterm_during_a_freeze_thaws_the_container_before_exit() {
     let ended = signal_while_frozen(nix::sys::signal::SIGTERM, false);
     // The signal ended it, after it had thawed the container.
     assert_eq!(ended, (Some(15), lxc_rs::State::Running));
@@ -189,7 +200,7 @@ fn stopped_while_frozen() {
 /// Inside a node.
 #[test]
 #[ignore = "runs inside a node"]
-fn killed_while_frozen() {
+fn inner_sigkill_of_backup_and_its_thaw_process_leaves_the_container_frozen() {
     // Together with the process that would thaw instead.
     let ended = signal_while_frozen(nix::sys::signal::SIGKILL, true);
     assert_eq!(ended, (Some(9), lxc_rs::State::Frozen));
@@ -198,7 +209,7 @@ fn killed_while_frozen() {
 /// Inside a node: without any further command the container runs again.
 #[test]
 #[ignore = "runs inside a node"]
-fn killed_and_thawed() {
+fn inner_container_is_thawed_after_sigkill_of_backup_alone() {
     let (signal, _) = signal_while_frozen(nix::sys::signal::SIGKILL, false);
     assert_eq!(signal, Some(9));
     let path = lxc_rs::LxcPath::new("/srv/store/containers").unwrap();
@@ -215,7 +226,7 @@ fn killed_and_thawed() {
 /// Inside a node: `backup restore` is killed as soon as it has created something.
 #[test]
 #[ignore = "runs inside a node"]
-fn killed_while_restoring() {
+fn inner_killed_restore_leaves_a_staging_directory_and_no_container() {
     let containers = std::path::Path::new("/srv/store/containers");
     let made = containers.join(".backup-unfinished.half/half");
     let mut child = std::process::Command::new(BACKUP)

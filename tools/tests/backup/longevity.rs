@@ -7,7 +7,7 @@ use uml_lab::{Lab, Node};
 use crate::fixture::*;
 
 #[test]
-fn unattended_backups() {
+fn old_chains_are_pruned_and_a_missing_disk_or_stalled_host_is_an_error() {
     scenario::run(
         || boot_one_node("backup-years"),
         reset,

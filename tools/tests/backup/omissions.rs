@@ -472,9 +472,10 @@ fn modified_snapshots(lab: &Lab) {
     assert_eq!(send().0, Some(0));
     // On the target, with old tools or plain ioctls: the received UUID stays.
     let changed = newest(TARGET);
-    one.run_test_with("omissions::change_under_its_uuid", |command| {
-        command.env("CHANGED", format!("{TARGET}/app/{changed}"))
-    })
+    one.run_test_with(
+        "omissions::inner_modify_a_read_only_subvolume_and_keep_its_uuids",
+        |command| command.env("CHANGED", format!("{TARGET}/app/{changed}")),
+    )
     .unwrap();
     take(one);
     let (status, report) = send();
@@ -499,9 +500,10 @@ fn modified_snapshots(lab: &Lab) {
     assert_eq!(send().0, Some(0));
     same(&changed);
     // The same here, after it was sent.
-    one.run_test_with("omissions::change_under_its_uuid", |command| {
-        command.env("CHANGED", format!("{SNAPSHOTS}/app/{later}"))
-    })
+    one.run_test_with(
+        "omissions::inner_modify_a_read_only_subvolume_and_keep_its_uuids",
+        |command| command.env("CHANGED", format!("{SNAPSHOTS}/app/{later}")),
+    )
     .unwrap();
     take(one);
     let (status, report) = send();
@@ -563,7 +565,7 @@ fn broken_chain(lab: &Lab) {
 /// Inside a node: a subvolume is made writable, changed, and made read-only again.
 #[test]
 #[ignore = "runs inside a node"]
-fn change_under_its_uuid() {
+fn inner_modify_a_read_only_subvolume_and_keep_its_uuids() {
     let Ok(path) = std::env::var("CHANGED") else {
         return;
     };

@@ -7,7 +7,7 @@ use uml_lab::{Lab, Node, Ssh};
 use crate::fixture::*;
 
 #[test]
-fn on_two_nodes() {
+fn backups_work_with_btrfs_file_and_remote_targets_and_stay_private() {
     let boot = || {
         Lab::builder()
             .name("backup")

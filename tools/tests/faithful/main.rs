@@ -182,7 +182,7 @@ impl Site {
 }
 
 #[test]
-fn copies_are_faithful() {
+fn every_kind_of_container_copy_preserves_the_file_tree() {
     let Some(site) = Site::boot("faithful", "320M") else {
         return;
     };
@@ -194,7 +194,7 @@ fn copies_are_faithful() {
 
 #[test]
 #[ignore = "deep"]
-fn deep_more_trees_are_copied_faithfully() {
+fn deep_container_copies_preserve_more_random_file_trees() {
     let Some(site) = Site::boot("faithful-deep", "320M") else {
         return;
     };
@@ -203,7 +203,7 @@ fn deep_more_trees_are_copied_faithfully() {
 
 #[test]
 #[ignore = "deep"]
-fn deep_two_thousand_subvolumes() {
+fn deep_container_with_two_thousand_subvolumes_is_backed_up_and_restored() {
     let Some(site) = Site::boot("faithful-many", "2G") else {
         return;
     };

@@ -305,7 +305,7 @@ impl Life {
 }
 
 #[test]
-fn create_apply_and_replace() {
+fn cluster_keeps_its_data_through_create_apply_and_disk_and_node_replacement() {
     if let Some(life) = Life::boot("create", false) {
         life.create();
         life.reconfigure();
@@ -316,12 +316,12 @@ fn create_apply_and_replace() {
 
 #[test]
 #[ignore = "deep"]
-fn deep_manual() {
+fn deep_manual_cluster_keeps_its_data_through_its_whole_life_cycle() {
     Life::boot("life-manual", false).inspect(Life::live);
 }
 
 #[test]
 #[ignore = "deep"]
-fn deep_etcd() {
+fn deep_etcd_cluster_keeps_its_data_through_its_whole_life_cycle() {
     Life::boot("life-etcd", true).inspect(Life::live);
 }

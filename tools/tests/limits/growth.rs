@@ -78,7 +78,7 @@ fn measure(site: &Site, command: &str) -> [f64; 2] {
 
 #[test]
 #[ignore = "deep: a measurement"]
-fn deep_time_and_memory_are_linear() {
+fn deep_time_and_memory_grow_linearly_with_the_input_size() {
     let mut excessive = Vec::new();
     for (unit, size, prepare) in INPUTS {
         let [[time, memory], [time_10, memory_10]] = [size, 10 * size].map(|n| {

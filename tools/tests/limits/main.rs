@@ -110,7 +110,7 @@ fn long_chains_exhaust_neither_stack_nor_time() {
 }
 
 #[test]
-fn a_pattern_with_many_stars_ends() {
+fn glob_pattern_with_many_stars_does_not_hang_doctor() {
     let site = Site::new();
     site.write(&format!("tree/etc/network/{}", "a".repeat(200)), "");
     let expected = site.run(DOCTOR);
@@ -131,7 +131,7 @@ fn a_loop_of_links_is_verified_once() {
 }
 
 #[test]
-fn includes_end() {
+fn cyclic_overlong_or_exponential_lxc_includes_are_reported_once() {
     let include = |n: usize| format!("lxc.include = /{n}.conf\n");
     let shapes: [(usize, &dyn Fn(usize) -> String); 3] = [
         (12, &|_| "lxc.include = /\n".into()),
@@ -149,7 +149,7 @@ fn includes_end() {
 }
 
 #[test]
-fn a_reason_cannot_forge_a_line() {
+fn newline_in_a_reason_cannot_forge_an_output_line() {
     let (site, reason) = (Site::new(), "Ann\nFORGED");
     site.write(JOURNAL, operations(1, reason));
     assert_has(&site.run("failover history r0").1, "Ann FORGED");
@@ -172,7 +172,7 @@ fn a_relative_socket_is_below_the_current_directory() {
 }
 
 #[test]
-fn files_read_the_same_or_the_cause_is_named() {
+fn crlf_bom_and_utf16_files_parse_the_same_or_the_encoding_is_named() {
     let forms = |text: &str| -> [Vec<u8>; 4] {
         let marked = format!("\u{feff}{text}");
         [

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_are_laid_out_for_the_kernel() {
+    fn a_table_is_encoded_as_dm_target_specs_and_bad_lines_are_refused() {
         let mut request = Message::new("ubda").unwrap();
         let table = "0 8 linear @ 0\n8 16 error\n";
         request.put_table(table, "/dev/lab/ubda").unwrap();

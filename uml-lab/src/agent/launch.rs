@@ -493,7 +493,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mounts_that_hold_nothing_of_the_node_are_let_go() {
+    fn only_host_mounts_that_the_node_uses_are_classed_as_needed() {
         let mount = |point: &str, kind: &str, source: &str| Mount {
             point: point.into(),
             flags: 0,
@@ -530,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_come_in_any_order() {
+    fn a_launch_failure_is_read_before_or_after_the_started_report() {
         let failed = || {
             let step = "execute it".to_owned();
             Report::Failed(Failed { step, errno: 13 })

@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_samples() {
+    fn median_and_percentile_return_measured_samples_without_interpolation() {
         let mut measured = Measured::default();
         for value in (1..=20).rev() {
             measured.add("ours", "ms", value.into());

@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn report_and_readme_say_what_was_measured() -> Result<()> {
+    fn report_and_readme_match_the_recorded_measurements() -> Result<()> {
         for (path, text) in pages(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))? {
             let same = std::fs::read_to_string(&path)? == text;
             assert!(same, "{}: run ./measure --draw", path.display());
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn only_measured_rows_are_compared() {
+    fn ratio_table_omits_rows_without_measurements() {
         let mut measured = Measured::default();
         assert_eq!(ratios(Part::Takeover, &measured), "");
         for (row, ms) in [(TUNED, 6000.0), (ETCD, 600.0)] {

@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_parts_add_up_and_only_fencing_may_be_missing() -> Result<()> {
+    fn failover_time_splits_into_phases_of_which_only_fencing_may_be_missing() -> Result<()> {
         let mut loss = serde_json::json!({"noticed": 1500, "promoted": 1600, "mounted": 1800, "answered": 2500});
         let mut measured = Measured::default();
         split(QUORUM, &loss, &mut measured)?;

@@ -53,7 +53,7 @@ mod tests {
     use ha_failover::facts::{Link, PeerVolume, Replication, VolumeFacts};
 
     #[test]
-    fn disks_and_connections() {
+    fn drbd_facts_map_to_the_connected_clean_and_primary_nodes() {
         let members = Members::new(["node1", "node2"]).unwrap();
         let [node1, node2] = ["node1", "node2"].map(|name| members.node(name).unwrap());
         let mut drbd = facts::Drbd::bare();

@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn one_confirmation_serves_every_record_read_before_it() {
+    fn fence_confirmation_covers_only_stores_whose_record_was_read_before() {
         let fencing = fencing_with_confirmation();
         let served = ["r1", "r2", "r3"].map(|store| fencing.is_confirmed_off(NOW, "node1", store));
         assert_eq!(served, [true, false, false]);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_running_node_or_a_wrong_device_voids_the_confirmation() {
+    fn fence_device_test_that_reads_on_or_off_voids_the_confirmation() {
         for power in [Power::On, Power::Off] {
             let mut fencing = fencing_with_confirmation();
             fencing.power_job_ended(

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn each_finished_start_admits_one_store() {
+    fn released_start_slot_admits_exactly_one_waiting_store() {
         let (mut slots, now) = (full_slots(), Duration::from_secs(1));
         assert!(slots.dequeue_for_free_slots(now).is_empty());
         assert!(slots.take(now, &"r0".into()), "it has its slot already");

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_starts_back_off_and_never_end() {
+    fn failed_starts_back_off_up_to_five_minutes_and_are_never_given_up() {
         let given_up = FlapCounts {
             given_up: Some("by an agent of 0.2.1".into()),
             ..FlapCounts::default()
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_failovers_wait_until_the_oldest_has_expired() {
+    fn failover_over_the_hourly_limit_waits_until_the_oldest_has_expired() {
         let guard = &mut FlapGuard::new("r0", FlapCounts::default());
         let minutes = |minutes: u32| HOUR / 60 * minutes;
         let takes = |guard: &mut FlapGuard, epoch: u64, minute: u32| {

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reading_that_began_before_an_answer_is_not_used() {
+    fn reading_begun_before_an_invalidation_is_rejected() {
         let mut schedule = Schedule::default();
         schedule.reading_began(false);
         schedule.invalidate_readings();

@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_back_only_when_asked_and_after_a_while() {
+    fn failback_happens_only_if_configured_and_after_an_unbroken_calm_period() {
         let moves = |calm: Option<u64>, healthy: &dyn Fn(u64) -> bool| {
             let mut failback = failback(calm);
             let moves =
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_return_that_does_not_last_is_tried_less_and_less_often() {
+    fn failback_delay_doubles_after_each_failback_that_does_not_last() {
         let mut failback = failback(Some(100));
         // The service returns to this node 10 s after each failback.
         let mut at = 0;

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_nodes_are_tried_again_less_and_less_often() {
+    fn failed_nodes_are_forgotten_at_doubling_intervals_while_failures_last() {
         let (mut restarts, resource) = (Restarts::default(), resource());
         let mut forgets = |minutes: std::ops::Range<u64>, failures: ProbeFailures| {
             let at = |minute: &u64| Duration::from_secs(60 * minute);

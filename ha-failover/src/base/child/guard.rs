@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn listeners_hear_of_an_interruption_once_unless_they_have_left() {
+    fn interrupt_calls_each_registered_listener_once_and_no_dropped_listener() {
         let guard = Guard::default();
         let (sender, heard) = std::sync::mpsc::channel();
         let listen = |name: &'static str| {

@@ -329,7 +329,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_word_counts_though_the_line_is_closed() {
+    fn exit_message_is_received_even_if_the_pipe_is_already_closed() {
         let pipes = prepare().unwrap();
         let mut control = File::from(pipes.control.1.try_clone().unwrap());
         control.write_all(b"60000 - look\nexit 10\n").unwrap();

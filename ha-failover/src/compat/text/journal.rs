@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn last_step_keeps_its_wire_form() {
+    fn last_step_round_trips_through_its_released_text_form() {
         for (text, undo, outcome) in [
             ("demote (result unknown)", false, None),
             ("demote (unknown)", false, Some(StepOutcome::Unknown)),

@@ -180,7 +180,7 @@ mod tests {
     use std::os::unix::net::UnixListener;
 
     #[test]
-    fn one_line_each_way() {
+    fn ask_sends_one_json_line_and_reads_one_back() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("agent.sock");
         let within = Duration::from_secs(60);

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_fenced_without_evidence() {
+    fn missing_or_stale_marker_answers_not_fenced() {
         let dir = tempfile::tempdir().unwrap();
         // A marker that no process has locked is stale.
         std::fs::write(dir.path().join("stale"), "node1 was off").unwrap();
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn pacemaker_decides_without_the_agent() {
+    fn decision_of_pacemaker_is_returned_without_asking_the_agent() {
         let dir = tempfile::tempdir().unwrap();
         let agent = UnixListener::bind(dir.path().join("sock")).unwrap();
         agent.set_nonblocking(true).unwrap();
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn the_agent_can_only_outdate() {
+    fn agent_response_yields_outdated_or_not_fenced_but_never_fenced() {
         let dir = tempfile::tempdir().unwrap();
         let agent = UnixListener::bind(dir.path().join("sock")).unwrap();
         for (response, status) in [

@@ -232,7 +232,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn health_reflects_the_status() {
+    fn health_reports_the_watchdog_engine_and_disarm_state_of_the_agent() {
         const PLACEMENT: &str = r#"
 version = 2
 [[resource]]

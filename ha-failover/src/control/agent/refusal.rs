@@ -124,7 +124,7 @@ mod tests {
     use crate::model::request::Takeover;
 
     #[test]
-    fn a_record_counts_until_it_is_forgotten() {
+    fn manual_takeover_is_refused_until_the_etcd_record_is_forgotten() {
         const PLACEMENT: &str = r#"
 version = 2
 [[resource]]

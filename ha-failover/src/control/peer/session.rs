@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_answered() {
+    fn status_request_returns_the_status_events_of_the_peer() {
         const SAID: &str = concat!(
             "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.2.7\",\"node\":\"node2\"}\n",
             "{\"event\":\"status\",\"resource\":\"r0\"}\n{\"event\":\"end\",\"exit\":0}\n"
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_ends_or_makes_no_sense_is_an_error_that_says_why() {
+    fn failed_login_or_bad_response_is_a_peer_error_with_cause_and_hint() {
         const OTHER: &str = "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.1.9\"}\n";
         const REFUSED: &str = concat!(
             "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.2.0\"}\n",
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_go_over_the_line_as_they_are() {
+    fn peer_request_round_trips_as_a_single_json_line() {
         let request = PeerRequest::Run {
             resource: "r0".into(),
             request: Request::handover(None),

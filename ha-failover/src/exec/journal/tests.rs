@@ -55,7 +55,7 @@ fn open_in(records: &[(&str, Entry)]) -> Option<OpenOperation> {
 }
 
 #[test]
-fn an_old_journal_reads() {
+fn journal_of_an_older_release_is_read_and_serialized_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join(FILE), OLD).unwrap();
     let journal = Journal::in_dir(dir.path());
@@ -77,7 +77,7 @@ fn an_old_journal_reads() {
 }
 
 #[test]
-fn the_history_tells_from_where_to_where() {
+fn history_names_the_source_and_target_node_of_a_move() {
     let begin = |steps: Value, evidence: Value| Entry::Begin {
         plan: json!({"request": {"request": "x"}, "node": "node1", "steps": steps}),
         evidence: Some(evidence).filter(|e| !e.is_null()),
@@ -107,7 +107,7 @@ fn the_history_tells_from_where_to_where() {
 }
 
 #[test]
-fn what_another_version_writes_is_kept() {
+fn record_with_an_unknown_action_is_preserved() {
     let text = r#"{"op":"a","mono_ms":1,"wall":"then","entry":"intent","n":1,"action":{"do":"fly","to":"x"}}"#;
     let read: Record = serde_json::from_str(text).unwrap();
     assert!(matches!(read.entry, Entry::Other(_)), "{read:?}");
@@ -118,7 +118,7 @@ fn what_another_version_writes_is_kept() {
 }
 
 #[test]
-fn a_stop_that_fails_writes_is_a_stop() {
+fn interrupted_stop_with_fail_held_writes_keeps_its_request_name() {
     let accept = crate::model::evidence::Attestation::new("the test: node2 serves").unwrap();
     let request = crate::Request::StopFailingWrites { accept };
     let mut begin = begin();
@@ -130,7 +130,7 @@ fn a_stop_that_fails_writes_is_a_stop() {
 }
 
 #[test]
-fn an_operation_has_its_own_records_only() {
+fn open_operation_ignores_the_records_of_other_operations() {
     let last = |records: &[(&str, Entry)]| open_in(records).map(|open| open.last);
     // The end of another operation with the same id does not end it.
     let reused = [
@@ -170,7 +170,7 @@ fn an_operation_has_its_own_records_only() {
 }
 
 #[test]
-fn a_connection_is_cut_until_somebody_connects() {
+fn open_operation_counts_as_disconnected_until_any_operation_connects() {
     let act = |action: Action| Entry::Intent {
         n: 1,
         action,
@@ -210,7 +210,7 @@ fn a_connection_is_cut_until_somebody_connects() {
 // Fault 56: a torn or damaged line in the journal, a ledger or store record of a newer version | written like that | a
 //   torn line is ignored; damage is reported; the newer file is refused and not changed
 #[test]
-fn a_torn_line_costs_only_itself() {
+fn torn_last_line_loses_no_earlier_or_later_record() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join(FILE);
     let mut journal = Journal::in_dir(dir.path());
@@ -249,7 +249,7 @@ fn a_torn_line_costs_only_itself() {
 
 // Fault 56
 #[test]
-fn damage_is_named() {
+fn damaged_line_is_reported_with_its_path_and_line_number() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join(FILE);
     let mut journal = Journal::in_dir(dir.path());
@@ -332,7 +332,7 @@ fn rotation_keeps_the_open_operation() {
 }
 
 #[test]
-fn private_and_not_through_a_link() {
+fn file_is_private_and_is_not_written_through_a_symlink() {
     let dir = tempfile::tempdir().unwrap();
     let victim = dir.path().join("victim");
     fs::write(&victim, "precious").unwrap();
@@ -349,7 +349,7 @@ fn private_and_not_through_a_link() {
 }
 
 #[test]
-fn every_cut_of_a_journal_reads() {
+fn journal_truncated_at_any_byte_yields_all_complete_records() {
     let dir = tempfile::tempdir().unwrap();
     let mut journal = Journal::in_dir(dir.path());
     journal.append(&record("a", begin())).unwrap();
@@ -372,7 +372,7 @@ fn every_cut_of_a_journal_reads() {
 }
 
 #[test]
-fn a_wrong_number_of_a_step_stops_no_reader() {
+fn step_number_zero_does_not_break_history_or_open_operation() {
     let mut wrong = intent();
     if let Entry::Intent { n, .. } = &mut wrong {
         *n = 0;
@@ -392,7 +392,7 @@ fn a_wrong_number_of_a_step_stops_no_reader() {
 }
 
 #[test]
-fn a_copy_of_a_record_reads_as_the_record() {
+fn record_with_duplicate_keys_or_extreme_numbers_round_trips() {
     for entry in [
         r#""entry":"end","outcome":"failed","outcome":"done""#,
         r#""entry":"later","a":2.638344616030823e-256,"b":123456789012345678901234567"#,

@@ -347,7 +347,7 @@ impl Exploration {
 }
 
 #[test]
-fn nothing_is_overwritten_without_consent_and_the_remedies_reach_a_service() {
+fn no_history_overwrites_data_without_consent_or_ends_without_service() {
     let all = Exploration::run(Rules::Current);
     assert_eq!(all.violations(), []);
     for step in Step::all() {
@@ -356,7 +356,7 @@ fn nothing_is_overwritten_without_consent_and_the_remedies_reach_a_service() {
 }
 
 #[test]
-fn the_rules_of_release_0_2_2_lose_data_and_strand_nodes() {
+fn exploration_finds_data_loss_and_stranded_nodes_with_the_rules_of_0_2_2() {
     let found = Exploration::run(Rules::Release022).violations();
     let history = |kind| {
         &found

@@ -469,7 +469,7 @@ mod tests {
     use crate::model::facts::{Link, PeerVolume, VolumeFacts};
 
     #[test]
-    fn a_peer_that_hangs_up() {
+    fn peer_that_drops_the_handshake_and_stays_away_counts_as_refusing() {
         let seen = |link: Link, peer_disk: Disk| {
             let mut drbd = Drbd::bare();
             drbd.volumes.insert(0, VolumeFacts::new(0, Disk::UpToDate));

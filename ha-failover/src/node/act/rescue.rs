@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_is_told() {
+    fn errors_of_a_rescue_step_and_of_its_cleanup_are_both_reported() {
         let no = |why: &str| Err::<u8, _>(failed(why));
         let told = |done, after| and_then(done, after, "it is Primary").map_err(|e| e.message);
         assert_eq!(told(Ok(1), Ok(2)), Ok(1));

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_own_device_counts_and_each_block_once() {
+    fn out_of_sync_blocks_are_collected_once_and_only_for_the_given_device() {
         let mut log = KernelLog {
             file: None,
             device: "drbd1".into(),

@@ -292,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_dump_delays_the_next_question_much_only_with_many_stores() {
+    fn backoff_after_a_slow_dump_grows_with_the_number_of_stores() {
         let slow = Duration::from_secs(1);
         assert_eq!(backoff(slow, 1), Duration::from_millis(500));
         assert_eq!(backoff(slow, 100), Duration::from_secs(10));
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_message_is_never_the_original() {
+    fn truncated_message_never_decodes_as_the_original() {
         for message in [
             Message::Question(u128::MAX),
             Message::Yes(7),

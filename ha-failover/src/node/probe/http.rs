@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     #[cfg_attr(miri, ignore = "Miri has no sockets")]
-    fn a_server_that_only_accepts_fails() {
+    fn server_that_accepts_but_never_responds_times_out() {
         let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", server.local_addr().unwrap())
             .parse()

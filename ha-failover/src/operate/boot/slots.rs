@@ -97,13 +97,13 @@ mod tests {
     }
 
     #[test]
-    fn starts_take_turns() {
+    fn concurrent_starts_are_limited_to_the_number_of_slots() {
         let slots = Slots::new(3, Duration::from_secs(86_400));
         assert_eq!(concurrency(&slots, 3), 3);
     }
 
     #[test]
-    fn stuck_starts_let_the_others_in() {
+    fn stalled_starts_free_their_slots_for_waiting_starts() {
         let slots = Slots::new(3, Duration::from_millis(10));
         assert_eq!(concurrency(&slots, 12), 12);
     }

@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn later_lines_replace_and_clear_earlier_ones() {
+    fn later_lxc_net_lines_override_or_clear_the_required_bridge() {
         let net = "lxc.net.1.type=veth\nlxc.net.1.link=a\nlxc.net.1.link=b";
         assert_eq!(unmet(&[], net), "bridge b does not exist");
         for last in ["lxc.net=", "lxc.net.1=", "lxc.net.1.veth.mode=router"] {
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn cgroup_controllers() {
+    fn missing_cgroup_controller_is_an_unmet_requirement() {
         let files = [("sys/fs/cgroup/cgroup.controllers", "cpu pids\n")];
         assert_eq!(
             unmet(&files, "lxc.cgroup2.devices.deny=a\nlxc.cgroup2.pids.max=9"),

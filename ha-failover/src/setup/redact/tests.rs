@@ -328,7 +328,7 @@ fn with_line_ends(text: &str) -> [String; 3] {
 }
 
 #[test]
-fn harmless_lines_stay() {
+fn lines_without_secrets_are_not_masked() {
     for sample in SAMPLES {
         for path in sample.paths {
             for text in with_line_ends(sample.harmless) {
@@ -363,7 +363,7 @@ fn a_comment_after_any_word_is_masked() {
 }
 
 #[test]
-fn any_text_is_accepted_in_any_format() {
+fn masking_arbitrary_text_in_any_format_does_not_panic() {
     for (format, sample) in SAMPLES.iter().flat_map(|a| SAMPLES.map(|b| (a, b))) {
         let format = Format::of(Path::new(format.paths[0]));
         for line in sample.harmless.lines().chain(sample.private.lines()) {
@@ -378,7 +378,7 @@ fn any_text_is_accepted_in_any_format() {
 }
 
 #[test]
-fn a_log_loses_each_masked_value() {
+fn values_masked_in_files_are_also_masked_in_logs() {
     for sample in SAMPLES {
         let mut parts = sample.private.split(SLOT);
         let mut text = parts.next().unwrap().to_owned();
@@ -397,7 +397,7 @@ fn a_log_loses_each_masked_value() {
 }
 
 #[test]
-fn a_log_keeps_prose_and_what_the_files_show() {
+fn log_masking_keeps_prose_and_values_that_the_files_show() {
     let config = "# The container waits for DRBD; its password is swordfish\n\
         lxc.uts.name = web01\nlxc.environment = DEBUG=true\nlxc.environment = PIN=4711\n\
         lxc.environment = A=p@s\"s\nlxc.hook.start = /bin/x web01 10.0.0.1 -pletmein\n";
@@ -416,7 +416,7 @@ fn a_log_keeps_prose_and_what_the_files_show() {
 }
 
 #[test]
-fn what_doctor_needs_stays() {
+fn masking_keeps_the_keys_and_options_that_doctor_checks() {
     for (path, text, expected) in [
         (
             "/etc/network/interfaces",
@@ -449,7 +449,7 @@ fn what_doctor_needs_stays() {
 }
 
 #[test]
-fn liblxc_rejects_the_same_lines() {
+fn liblxc_rejects_the_same_lines_before_and_after_masking() {
     let judge = ConfigChecker::of_this_machine();
     let rejected = |text: &str| {
         let findings = ConfigFile::parse(text.as_bytes()).check_by(&judge);
@@ -461,7 +461,7 @@ fn liblxc_rejects_the_same_lines() {
 }
 
 #[test]
-fn masked_toml_has_the_same_promoters() {
+fn masked_drbd_reactor_config_keeps_its_promoter_resources() {
     let text = masked(REACTOR.paths[0], REACTOR.private);
     let table: toml::Table = text.parse().unwrap();
     assert!(table["promoter"][0]["resources"]["r1"].is_table(), "{text}");

@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_container_is_judged_by_the_target() {
+    fn backup_state_of_each_container_follows_from_the_inventory_of_the_target() {
         let home = tempfile::tempdir().unwrap();
         let backup = |age, omitted: &[&str]| StoredBackup {
             taken: now() - age,

@@ -82,7 +82,7 @@ fn missing_fields(what: &str, released: &Value, current: &Value) -> Vec<String> 
 /// Takes the place of the agent's socket, and logs the calls that it relays.
 #[test]
 #[ignore = "runs inside a node"]
-fn tap() {
+fn inner_relay_and_log_calls_to_the_agent_socket() {
     require_node();
     let moved = "/run/ha-failover/tapped.sock";
     fs::rename(SOCKET, moved).unwrap();
@@ -101,7 +101,11 @@ fn tap() {
 }
 
 pub(crate) fn start_tap(cluster: &Cluster) {
-    cluster.start_helper("node2", "agent::tap", LOG);
+    cluster.start_helper(
+        "node2",
+        "agent::inner_relay_and_log_calls_to_the_agent_socket",
+        LOG,
+    );
 }
 
 /// The keys at the time of the last reply to a switchover request. The request and the question expire soon after it.
@@ -148,7 +152,7 @@ pub(crate) fn record_calls(cluster: &Cluster, dir: &Path) {
 /// Sends the released requests that leave the service alone. The switchover is refused later, in etcd.
 #[test]
 #[ignore = "runs inside a node"]
-fn replay() {
+fn inner_replayed_released_requests_get_all_released_fields() {
     require_node();
     let version = std::env::var("RELEASE").unwrap();
     let calls = Call::released(&version);
@@ -181,7 +185,10 @@ fn released_keys(version: &str) -> Vec<Key> {
 /// Returns the keys that the agents wrote.
 pub(crate) fn request_switchovers(cluster: &Cluster, version: &str) -> Vec<Key> {
     let node2 = cluster.node("node2");
-    let replayed = node2.run_test_with("agent::replay", |test| test.env("RELEASE", version));
+    let replayed = node2.run_test_with(
+        "agent::inner_replayed_released_requests_get_all_released_fields",
+        |test| test.env("RELEASE", version),
+    );
     replayed.unwrap_or_else(|error| panic!("{error}: {:?}", error.output()));
     let written = keys_at_reply(cluster);
 
@@ -264,7 +271,7 @@ fn released_calls_are_understood() {
 }
 
 #[test]
-fn detects_a_changed_call() {
+fn gate_detects_a_changed_agent_call() {
     let released = read(frozen("0.2.1/protocols/agent.jsonl"));
     for (from, to) in [
         (r#""fence-peer""#, r#""renamed""#),
@@ -278,7 +285,7 @@ fn detects_a_changed_call() {
 }
 
 #[test]
-fn detects_a_changed_key() {
+fn gate_detects_a_changed_etcd_key() {
     assert_no_breaks("0.2.1", &key_breaks("0.2.1", &released_keys("0.2.1")));
     type Change = fn(&mut Key);
     let changes: [(&str, Change); 3] = [

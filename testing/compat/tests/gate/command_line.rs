@@ -191,7 +191,7 @@ fn released_command_lines_parse() {
 }
 
 #[test]
-fn detects_a_changed_command_line() {
+fn gate_detects_a_changed_command_line() {
     let build = Build::current();
     check(&build, "1 failover release r0 --alone --to node1").unwrap();
     for line in [

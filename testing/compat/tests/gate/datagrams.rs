@@ -25,7 +25,7 @@ const KINDS: usize = 7;
 /// Logs what the node receives, each datagram once.
 #[test]
 #[ignore = "runs inside a node"]
-fn capture() {
+fn inner_log_received_datagrams() {
     require_node();
     let (family, protocol) = (AddressFamily::Inet, SockProtocol::Udp);
     let raw = socket(family, SockType::Raw, SockFlag::empty(), protocol).unwrap();
@@ -46,7 +46,7 @@ fn capture() {
 
 pub(crate) fn start_capture(cluster: &Cluster) {
     for node in BOTH {
-        cluster.start_helper(node, "datagrams::capture", LOG);
+        cluster.start_helper(node, "datagrams::inner_log_received_datagrams", LOG);
     }
 }
 
@@ -108,7 +108,7 @@ pub(crate) fn assert_all_seen(cluster: &Cluster, version: &str) {
 }
 
 #[test]
-fn detects_a_changed_datagram() {
+fn gate_detects_a_changed_datagram() {
     let released = read(frozen("0.2.1/protocols/datagrams.txt"));
     assert_eq!(missing("0.2.1", &released), [""; 0]);
     for (from, to) in [

@@ -198,7 +198,7 @@ pub(crate) fn check_steps(cluster: &Cluster, version: &str) {
 
 /// The product only appends to this journal, which it opens to do so.
 #[test]
-fn a_released_journal_of_the_configuration_opens_whole() {
+fn released_configuration_journal_is_read_without_losing_a_field() {
     for version in releases_since_0_2_2() {
         let dir = frozen(version).join("stored/node1/.config");
         let records = Journal::in_dir(&dir).read().unwrap().records;
@@ -226,7 +226,7 @@ fn a_released_journal_of_the_configuration_opens_whole() {
 
 /// systemd's links keep these names over an upgrade.
 #[test]
-fn the_units_that_a_release_has_enabled_remain() {
+fn systemd_units_enabled_by_a_release_are_still_shipped() {
     let current = crate::build::Build::current();
     for version in releases_since_0_2_2() {
         let units = read(frozen(version).join("stored/test-only/node1.units"));

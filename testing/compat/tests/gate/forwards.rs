@@ -7,7 +7,7 @@ use crate::build::{frozen, read_json};
 
 #[test]
 #[allow(deprecated, reason = "the subject of the test")]
-fn the_forwards_for_0_1_describe_the_only_peer() {
+fn single_peer_api_of_0_1_works_only_with_exactly_one_peer() {
     let placement = Placement::load(frozen("0.2/stored/placement.toml")).unwrap();
     let resource = placement.resource("r0").unwrap();
     let mut recording = read_json(frozen("0.2/stored/watch.json"));

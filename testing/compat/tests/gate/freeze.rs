@@ -22,7 +22,7 @@ pub(crate) const RESTORED_AT: &str = "2021-01-01T01:00:00Z";
 
 #[test]
 #[ignore = "run by testing/compat/freeze"]
-fn freeze() {
+fn record_the_fixtures_of_a_release() {
     let Ok(version) = std::env::var("FREEZE") else {
         return testkit::skip("FREEZE names no release");
     };
@@ -150,7 +150,7 @@ fn record_agents(cluster: &Cluster, dir: &Path) {
     cluster.eventually("node1", "test -S /run/watch.sock");
     cluster
         .node("node1")
-        .run_test("freeze::read_watch_socket")
+        .run_test("freeze::inner_save_a_snapshot_from_the_watch_socket")
         .unwrap();
     let recording = cluster.sh("node1", "kill $(cat /run/watch.pid); cat /run/watch.json");
     save(&dir.join("watch.json"), recording.as_bytes());
@@ -214,7 +214,7 @@ fn record_protocols(build: &Build, version: &str, dir: &Path) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn read_watch_socket() {
+fn inner_save_a_snapshot_from_the_watch_socket() {
     use std::io::{BufRead, BufReader};
     let socket = std::os::unix::net::UnixStream::connect("/run/watch.sock").unwrap();
     // The first lines lack what is gathered in the background.

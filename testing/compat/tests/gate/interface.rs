@@ -119,7 +119,7 @@ pub(crate) fn missing(released: &str, current: &BTreeSet<String>) -> Vec<String>
 }
 
 #[test]
-fn the_released_interface_holds() {
+fn released_crates_codes_metrics_and_routes_still_exist() {
     for version in releases_since_0_2() {
         let released = read(frozen(version).join("interface.txt"));
         assert_no_breaks(
@@ -130,7 +130,7 @@ fn the_released_interface_holds() {
 }
 
 #[test]
-fn detects_a_changed_line_of_each_kind() {
+fn gate_detects_a_changed_interface_line_of_each_kind() {
     let released = read(frozen("0.2.1/interface.txt"));
     let current = describe(&Build::current(), "0.2.1");
     for (from, to) in [

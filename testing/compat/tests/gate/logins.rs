@@ -271,7 +271,7 @@ fn coordinator_breaks(session: &Session) -> Vec<String> {
 }
 
 #[test]
-fn a_coordinator_understands_released_events() {
+fn switch_coordinator_parses_the_events_of_released_peers() {
     for version in releases_since_0_2_1() {
         for name in ["handover", "release"] {
             assert_no_breaks(version, &coordinator_breaks(&half(version, name)));
@@ -280,7 +280,7 @@ fn a_coordinator_understands_released_events() {
 }
 
 #[test]
-fn detects_a_changed_event() {
+fn gate_detects_a_changed_peer_event() {
     for (from, to) in [
         (r#""event":"begin""#, r#""event":"renamed""#),
         (r#""in_gap""#, r#""renamed""#),
@@ -292,7 +292,7 @@ fn detects_a_changed_event() {
 }
 
 #[test]
-fn detects_a_changed_message() {
+fn gate_detects_a_changed_peer_message() {
     let describe = |session: &Session| {
         let mut lines = describe_requests(&session.requests());
         lines.extend(session.describe_replies());

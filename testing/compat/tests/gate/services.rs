@@ -81,7 +81,7 @@ done
 /// Accepts each notification, and logs its headers.
 #[test]
 #[ignore = "runs inside a node"]
-fn receive() {
+fn inner_accept_notifications_and_log_their_headers() {
     require_node();
     let listener = TcpListener::bind(RECEIVER).unwrap();
     let mut log = File::create(NOTIFICATIONS).unwrap();
@@ -102,7 +102,11 @@ fn receive() {
 
 pub(crate) fn start_receivers(cluster: &Cluster) {
     testkit::side_by_side(testkit::BOTH, |node| {
-        cluster.start_helper(node, "services::receive", NOTIFICATIONS)
+        cluster.start_helper(
+            node,
+            "services::inner_accept_notifications_and_log_their_headers",
+            NOTIFICATIONS,
+        )
     });
 }
 

@@ -114,7 +114,7 @@ fn breaks(dir: &Path) -> Result<Vec<String>, Box<dyn Error>> {
 }
 
 #[test]
-fn released_files_open_whole() {
+fn released_state_files_are_read_without_losing_a_field() {
     for version in releases() {
         assert_no_breaks(version, &breaks(&frozen(version).join("stored")).unwrap());
     }
@@ -134,7 +134,7 @@ fn released_files_open_whole() {
 
 /// Covers `facts` and `figures`, which the schemas leave open.
 #[test]
-fn a_released_recording_opens_whole() {
+fn released_watch_recording_is_read_without_losing_a_field() {
     for version in releases_since_0_2() {
         let stored = read_json(frozen(version).join("stored/watch.json"));
         assert!(stored["stores"][0]["facts"].is_object());
@@ -144,7 +144,7 @@ fn a_released_recording_opens_whole() {
 }
 
 #[test]
-fn detects_a_changed_format() {
+fn gate_detects_a_changed_state_file_format() {
     for (file, from, to, expected) in [
         ("placement.toml", "stop_deadline = \"10s\"", "", "digest"),
         (

@@ -7,43 +7,43 @@ use crate::cluster::{Cluster, LOGIN, peer_of, placement, quorum_placement};
 
 #[test]
 #[ignore = "builds the last release from the git history"]
-fn deep_rolling_upgrade_in_manual_mode() {
+fn deep_upgrade_from_the_last_release_in_manual_mode_loses_no_write() {
     rolling_upgrade(releases().last().unwrap(), Mode::Manual);
 }
 
 #[test]
 #[ignore = "builds the last release from the git history"]
-fn deep_rolling_upgrade_with_etcd() {
+fn deep_upgrade_from_the_last_release_with_etcd_loses_no_write() {
     rolling_upgrade(releases().last().unwrap(), Mode::Etcd);
 }
 
 #[test]
 #[ignore = "builds 0.2 from the git history"]
-fn deep_upgrade_from_0_2_in_manual_mode() {
+fn deep_upgrade_from_0_2_in_manual_mode_loses_no_write() {
     rolling_upgrade("0.2", Mode::Manual);
 }
 
 #[test]
 #[ignore = "builds 0.2 from the git history"]
-fn deep_upgrade_from_0_2_with_etcd() {
+fn deep_upgrade_from_0_2_with_etcd_loses_no_write() {
     rolling_upgrade("0.2", Mode::Etcd);
 }
 
 #[test]
 #[ignore = "builds 0.2.1 from the git history"]
-fn deep_upgrade_from_0_2_1_in_manual_mode() {
+fn deep_upgrade_from_0_2_1_in_manual_mode_loses_no_write() {
     rolling_upgrade("0.2.1", Mode::Manual);
 }
 
 #[test]
 #[ignore = "builds 0.2.1 from the git history"]
-fn deep_upgrade_from_0_2_1_with_etcd() {
+fn deep_upgrade_from_0_2_1_with_etcd_loses_no_write() {
     rolling_upgrade("0.2.1", Mode::Etcd);
 }
 
 #[test]
 #[ignore = "needs DRBD 9, and builds the last release from the git history"]
-fn drbd9_rolling_upgrade_with_quorum() {
+fn drbd9_upgrade_from_the_last_release_with_quorum_loses_no_write() {
     rolling_upgrade(releases().last().unwrap(), Mode::Quorum);
 }
 

@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_needed_steps_remain_in_a_valid_file() {
+    fn shrinking_leaves_a_valid_script_with_only_the_needed_steps() {
         for needed in [&[3, 41, 59], &[4, 5, 59]] {
             let short = cut_down(&failure(), 100, needs(needed)).unwrap();
             let script: Script = short.to_string().parse().unwrap();
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_result_has_recurred_within_the_limit() {
+    fn shrinking_returns_a_script_that_still_fails_within_the_replay_limit() {
         assert!(cut_down(&failure(), 100, |_| None).is_none());
         let (mut calls, mut replay) = (0, needs(&[3, 41]));
         let short = cut_down(&failure(), 5, |it| replay(it).inspect(|_| calls += 1));

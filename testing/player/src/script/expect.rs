@@ -112,7 +112,7 @@ mod tests {
     use crate::script::{Action, Script};
 
     #[test]
-    fn each_expectation_can_hold_and_fail() {
+    fn each_kind_of_expectation_accepts_matching_output_and_rejects_other() {
         let refusal = r#"{"event":"refused","findings":[{"severity":"error","code":"a"}]}"#;
         let events = r#"{"event":"plan","plan":{"findings":[{"severity":"warning","code":"w"}]}}
             {"event":"step","step":"s"} {"event":"step","step":"t"}"#;

@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_gives_the_same_faults_and_all_kinds_come() {
+    fn schedule_is_determined_by_the_seed_and_covers_every_kind_of_fault() {
         assert_eq!(schedule(Engine::Etcd, 7, 40), schedule(Engine::Etcd, 7, 40));
         assert_eq!(
             schedule(Engine::Etcd, 7, 40)[..10],
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_not_expected_where_its_clients_cannot_reach_it() {
+    fn service_is_not_expected_if_the_baseline_owner_loses_its_client_link() {
         let baseline = Engine::PacemakerUsual;
         let all = schedule(baseline, 1, 1000);
         let leaves_enough = |text: &str, engine, owner| {
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_schedule_is_cut_down_to_what_it_needs() {
+    fn failing_schedule_shrinks_to_the_faults_that_cause_the_failure() {
         for needed in [vec![3], vec![1, 17], vec![5, 6, 20]] {
             let mut runs = 0;
             let short = shortest(schedule(Engine::Etcd, 1, 20), |faults| {

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_load_names_the_busiest_process_first() {
+    fn load_summary_lists_the_busiest_process_first() {
         let text = "\
 0.50 0.40 0.30 1/70 99
 MemTotal:         500000 kB

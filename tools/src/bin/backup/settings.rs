@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named_with_their_line() {
+    fn malformed_setting_fails_with_its_line_and_unknown_lines_are_listed() {
         for text in ["\nTARGET=\"--to x # note\"", "\nPOLICY=\"14d\nTARGET=x\n"] {
             let error = parse(text).words("TARGET").unwrap_err().to_string();
             assert!(error.starts_with("r0.conf:2: "), "{error}");
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_was_named_after_a_comment_stays_in_use() {
+    fn trailing_comment_stays_in_the_path_if_that_directory_exists() {
         let dir = tempfile::tempdir().unwrap();
         let literal = format!("{}/snapshots # hourly", dir.path().display());
         let settings = parse(&format!("SNAPSHOTS={literal}"));

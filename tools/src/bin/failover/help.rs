@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn wording() {
+    fn help_text_matches_the_golden_file() {
         let mut program = command().term_width(100);
         program.build();
         let mut text = with_first_screen()

@@ -38,7 +38,7 @@ fn failover() -> schemars::Schema {
 }
 
 #[test]
-fn files_match_the_types() {
+fn json_schema_files_match_the_rust_types() {
     for (program, schema) in [
         ("failover", failover()),
         (
@@ -57,7 +57,7 @@ fn files_match_the_types() {
 }
 
 #[test]
-fn every_state_is_valid() {
+fn watch_document_of_every_state_matches_the_schema() {
     let schema = failover();
     for (_, snapshot) in testkit::states::states() {
         let line = serde_json::to_value(Line::new(Document::Watch(&snapshot))).unwrap();

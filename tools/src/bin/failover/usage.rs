@@ -50,12 +50,12 @@ mod tests {
     use clap::{CommandFactory, Parser};
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn command_line_definition_passes_the_debug_asserts_of_clap() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn there_is_no_force() {
+    fn force_option_is_neither_accepted_nor_in_the_help() {
         let help = Cli::command().render_long_help().to_string();
         assert!(!help.contains("force"), "{help}");
         assert!(Cli::try_parse_from(["failover", "takeover", "r0", "--force"]).is_err());
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_is_never_answered_with_a_command_that_changes_something() {
+    fn typo_never_gets_a_suggestion_of_a_state_changing_command() {
         let command = Cli::command();
         let reads = [
             "status",
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_is_not_there_is_named_plainly() {
+    fn unknown_command_is_named_in_the_error_with_a_hint() {
         assert_eq!(
             said(&["failover", "begin", "r0"]).unwrap(),
             "failover: there is no command `begin`; `failover help all` lists them\n"
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_that_a_message_names_is_one() {
+    fn every_command_quoted_in_a_message_parses() {
         let mut found = Vec::new();
         for dir in [
             "src",

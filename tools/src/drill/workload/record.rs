@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_reads_back_and_every_damage_is_seen() {
+    fn record_round_trips_and_any_truncation_or_flipped_byte_is_rejected() {
         let record = Record {
             n: 42,
             epoch: 3,

@@ -385,7 +385,7 @@ mod tests {
         end 0 4";
 
     #[test]
-    fn a_kept_promise() {
+    fn verdict_passes_if_all_acknowledged_records_are_stored() {
         let verdict = Verdict::judge(
             &history(STORY),
             &file(0, &[(1, 1, "node1"), (2, 1, "node1"), (3, 2, "node2")]),
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn every_column_can_fail() {
+    fn lost_phantom_torn_and_dual_owner_records_are_each_counted() {
         let judge = |files| Verdict::judge(&history(STORY), &files);
         assert_eq!(
             judge(file(0, &[(1, 1, "node1")])).lost,
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn the_gap_is_between_acknowledgements() {
+    fn gap_is_measured_between_consecutive_acknowledgements() {
         let history = history(STORY);
         assert_eq!(history.longest_gap(0), Some(2499));
         assert_eq!(
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn other_lines_are_not_reports() {
+    fn malformed_lines_do_not_parse_as_reports() {
         for line in [
             "",
             "ok",

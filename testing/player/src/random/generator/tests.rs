@@ -114,7 +114,7 @@ fn each_command_is_generated_and_modelled_or_excluded_with_a_reason() {
 }
 
 #[test]
-fn the_seed_decides_the_operations() {
+fn same_seed_generates_the_same_operations() {
     assert_eq!(draw(7, 200), draw(7, 200));
     assert_ne!(draw(7, 200), draw(8, 200));
 }

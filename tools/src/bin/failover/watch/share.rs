@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_comes_learns_the_newest() {
+    fn new_socket_client_gets_the_latest_snapshot_and_then_updates() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("watch.sock");
         // One that was killed has left its socket.

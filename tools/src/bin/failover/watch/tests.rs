@@ -25,7 +25,7 @@ fn screen(snapshot: &Snapshot, ui: &ViewState, (width, height): (u16, u16)) -> S
 }
 
 #[test]
-fn every_state_on_every_size() {
+fn screen_of_every_state_at_three_sizes_matches_the_golden_files() {
     for (name, snapshot) in states() {
         let mut text = String::new();
         for size in [(80, 24), (120, 40), (40, 12)] {
@@ -47,7 +47,7 @@ fn every_state_on_every_size() {
 }
 
 #[test]
-fn status_wording() {
+fn status_text_of_every_state_matches_the_golden_file() {
     let mut text = String::new();
     for (name, snapshot) in states() {
         if let [store] = &snapshot.stores[..] {
@@ -100,7 +100,7 @@ fn no_state_suggests_discarding_writes() {
 }
 
 #[test]
-fn selection_and_filters() {
+fn store_list_starts_at_the_worst_store_and_scrolls_and_filters() {
     let many = &state("many");
     let mut ui = ViewState::default();
     let first = screen(many, &ui, (80, 24));
@@ -155,7 +155,7 @@ fn selection_and_filters() {
 
 /// For every size and every content.
 #[test]
-fn no_size_is_too_small() {
+fn drawing_on_a_tiny_terminal_does_not_panic() {
     for (_, snapshot) in states() {
         for width in [1, 2, 7, 13, 39] {
             for height in 1..9 {
