@@ -1,9 +1,10 @@
 //! Sends a snapshot: the kernel writes the stream, in a thread of its own.
 
-use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, SpliceFFlags, fcntl, splice};
@@ -20,8 +21,12 @@ use crate::subvolume::Subvolume;
 use crate::types::{Bytes, SubvolId};
 use crate::uapi;
 
-/// Bytes that a pipe holds.
-const PIPE: usize = 1 << 20;
+/// The size of the buffers between the threads. With large ones they alternate less often; smaller
+/// ones work as well.
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// How long the kernel waits for the reader. 32-bit kernels treat 25 days as no limit.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(24 * 24 * 3600);
 
 /// Options for sending a snapshot. By default the stream is complete and has
 /// version 1, which every receiver accepts.
@@ -119,7 +124,7 @@ pub struct Estimate {
 #[must_use = "dropping it stops the send"]
 pub struct SendStream {
     // `None` once it is closed.
-    pipe: Option<File>,
+    socket: Option<UnixStream>,
     thread: Option<JoinHandle<Result<()>>>,
     progress: Progress,
     /// The snapshot, for messages.
@@ -163,19 +168,16 @@ impl Subvolume {
     pub fn send(&self, options: &SendOptions) -> Result<SendStream> {
         self.require_read_only()?;
         let op = Request::Send.op();
-        let failed = |errno| Error::os(op, target(self.as_fd()), errno);
-        let (read, write) = large_pipe().map_err(failed)?;
-        let snapshot = self
-            .as_fd()
-            .try_clone_to_owned()
-            .map_err(|error| Error::io(op, target(self.as_fd()), error))?;
+        let failed = |error| Error::io(op, target(self.as_fd()), error);
+        let (read, write) = interruptible_sockets().map_err(failed)?;
+        let snapshot = self.as_fd().try_clone_to_owned().map_err(failed)?;
         let request = options.clone();
         let thread = thread::Builder::new()
             .name("btrfs-send".to_owned())
             .spawn(move || run(snapshot.as_fd(), write, &request))
-            .map_err(|error| Error::io(op, target(self.as_fd()), error))?;
+            .map_err(failed)?;
         Ok(SendStream {
-            pipe: Some(File::from(read)),
+            socket: Some(read),
             thread: Some(thread),
             progress: options.progress.clone(),
             target: target(self.as_fd()),
@@ -260,11 +262,21 @@ impl Subvolume {
     }
 }
 
-/// With a larger pipe the two threads alternate less often; a smaller one works
-/// as well.
+/// Returns the reading and the writing end of the connection from the kernel.
+///
+/// If a process is stopped or frozen while its send waits for a full pipe, the kernel restarts the
+/// request afterwards. It then writes a second stream into the middle of the first, and reports
+/// success. A write to a socket with a timeout is never restarted, but fails with `EINTR`.
+fn interruptible_sockets() -> io::Result<(UnixStream, UnixStream)> {
+    let (read, write) = UnixStream::pair()?;
+    write.set_write_timeout(Some(WRITE_TIMEOUT))?;
+    uapi::enlarge_send_buffer(write.as_fd(), BUFFER_BYTES as libc::c_int);
+    Ok((read, write))
+}
+
 fn large_pipe() -> Result<(OwnedFd, OwnedFd), Errno> {
     let (read, write) = pipe2(OFlag::O_CLOEXEC)?;
-    let _ = fcntl(&write, FcntlArg::F_SETPIPE_SZ(PIPE as i32));
+    let _ = fcntl(&write, FcntlArg::F_SETPIPE_SZ(BUFFER_BYTES as i32));
     Ok((read, write))
 }
 
@@ -304,7 +316,8 @@ fn without_sigpipe() -> Result<(), Errno> {
 /// Runs on a thread of its own.
 fn run(snapshot: BorrowedFd<'_>, to: impl AsFd, options: &SendOptions) -> Result<()> {
     let failed = |errno| Error::ioctl(Request::Send, target(snapshot), snapshot, errno);
-    without_sigpipe().map_err(failed)?;
+    // Any signal would end the send, so the other threads get them all.
+    SigSet::all().thread_block().map_err(failed)?;
     let mut flags = 0;
     if options.version != Version::V1 {
         flags |= uapi::SEND_FLAG_VERSION;
@@ -337,7 +350,7 @@ impl SendStream {
     /// # Errors
     ///
     /// Errors of the sink, which take precedence over the kernel's error about
-    /// the closed pipe; otherwise as [`Subvolume::send`].
+    /// the closed socket; otherwise as [`Subvolume::send`].
     pub fn copy_to(mut self, sink: &mut impl Write) -> Result<Sent> {
         let op = Request::Send.op();
         let mut buffer = vec![0; 256 << 10];
@@ -362,13 +375,19 @@ impl SendStream {
     fn splice_to(&mut self, to: BorrowedFd<'_>) -> Result<()> {
         let failed = |errno| Error::ioctl(Request::Send, target(to), to, errno);
         without_sigpipe().map_err(failed)?;
-        // The kernel locks a pipe while it copies out of it, which would hold the
-        // send up. Into a second pipe it only moves the pages.
+        // `splice` needs a pipe at one end. It only moves the pages into it.
         let (out, into) = large_pipe().map_err(failed)?;
         let mut buffer = Vec::new();
         while self.wait()? {
-            let Some(pipe) = &self.pipe else { break };
-            let mut left = match splice(pipe, None, &into, None, PIPE, SpliceFFlags::empty()) {
+            let Some(socket) = &self.socket else { break };
+            let mut left = match splice(
+                socket,
+                None,
+                &into,
+                None,
+                BUFFER_BYTES,
+                SpliceFFlags::empty(),
+            ) {
                 Ok(0) => break,
                 Err(Errno::EINTR) => continue,
                 moved => moved.map_err(failed)?,
@@ -393,11 +412,11 @@ impl SendStream {
     fn read_some(&mut self, buffer: &mut [u8]) -> Result<usize> {
         let op = Request::Send.op();
         self.wait()?;
-        let Some(pipe) = &mut self.pipe else {
+        let Some(socket) = &mut self.socket else {
             return Ok(0);
         };
         let count = loop {
-            match pipe.read(buffer) {
+            match socket.read(buffer) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 other => break other.map_err(|error| Error::io(op, &self.target, error))?,
             }
@@ -413,7 +432,7 @@ impl SendStream {
     fn wait(&mut self) -> Result<bool> {
         let op = Request::Send.op();
         loop {
-            let Some(pipe) = &self.pipe else {
+            let Some(socket) = &self.socket else {
                 return Ok(false);
             };
             if self.progress.is_cancelled() {
@@ -421,7 +440,7 @@ impl SendStream {
                 let text = "stopped by the caller";
                 return Err(Error::message(ErrorKind::Cancelled, op, &self.target, text));
             }
-            let mut fds = [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)];
+            let mut fds = [PollFd::new(socket.as_fd(), PollFlags::POLLIN)];
             match poll(&mut fds, PollTimeout::from(100u8)) {
                 Ok(0) | Err(Errno::EINTR) => {}
                 Ok(_) => return Ok(true),
@@ -430,9 +449,9 @@ impl SendStream {
         }
     }
 
-    /// Closes the pipe and waits for the thread; returns the kernel's result.
+    /// Closes the socket and waits for the thread; returns the kernel's result.
     fn stop(&mut self) -> Option<Result<()>> {
-        drop(self.pipe.take());
+        drop(self.socket.take());
         let thread = self.thread.take()?;
         let gone = || {
             Error::message(

@@ -129,6 +129,10 @@ impl Request {
                  CAP_SYS_ADMIN is missing",
             ),
             (Self::Send, Errno::EPIPE) => (K::Cancelled, "the reader of the stream went away"),
+            (Self::Send, Errno::EINTR) => (
+                K::Other,
+                "the process was stopped or frozen, which ends a send; repeat it",
+            ),
             (Self::Send, Errno::EPROTO) => (
                 K::Unsupported,
                 "this kernel does not have this version of the stream",

@@ -147,6 +147,22 @@ pub(crate) fn send(
     unsafe { call(snapshot, SEND, &raw mut args) }.map(drop)
 }
 
+/// Sets a socket's send buffer beyond the system's limit. Without `CAP_NET_ADMIN` it stays as it is.
+pub(crate) fn enlarge_send_buffer(socket: BorrowedFd<'_>, bytes: libc::c_int) {
+    let (level, option) = (libc::SOL_SOCKET, libc::SO_SNDBUFFORCE);
+    let length = size_of::<libc::c_int>() as libc::socklen_t;
+    // SAFETY: the call reads `length` bytes of `bytes`, which is that long and outlives it.
+    unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            level,
+            option,
+            (&raw const bytes).cast(),
+            length,
+        )
+    };
+}
+
 /// What `BTRFS_IOC_ENCODED_WRITE` needs to know of the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Encoding {

@@ -582,6 +582,17 @@ fn send_estimates_its_size_counts_progress_and_reports_failures() {
         );
     }
 
+    // After SIGSTOP and SIGCONT, the kernel would begin the stream again in its middle.
+    let mut stream = snapshot.send(&SendOptions::new()).unwrap();
+    stream.read_exact(&mut [0; 1000]).unwrap();
+    let pause = "sleep 1; kill -STOP $PPID; sleep 1; kill -CONT $PPID";
+    let paused = std::process::Command::new("sh")
+        .args(["-c", pause])
+        .status();
+    assert!(paused.unwrap().success());
+    let error = stream.copy_to(&mut Vec::new()).unwrap_err();
+    assert_eq!(error.raw_os_error(), Some(libc::EINTR), "{error}");
+
     // Counted, and stopped.
     let progress = Progress::new();
     let options = SendOptions::new().progress(&progress);
