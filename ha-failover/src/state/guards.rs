@@ -157,7 +157,9 @@ impl GuardFiles {
             Ok(None) if !is_linked => Lead::None,
             _ => Lead::Ahead,
         };
-        let damage = if !self.state_dir.join(damage::FILE).exists() {
+        // A verdict that cannot be looked up may exist.
+        let has_verdict = self.state_dir.join(damage::FILE).try_exists();
+        let damage = if !has_verdict.unwrap_or(true) {
             Suspicion::None
         } else if damage::refusal_marker(&self.resource_name()).exists() {
             Suspicion::RefusedAsSource
@@ -211,5 +213,25 @@ impl GuardFiles {
                 write_json(&path, &record).map_err(io::Error::other)
             }
         }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_verdict_of_damage_that_cannot_be_looked_up_counts_as_recorded() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = GuardFiles {
+            state_dir: dir.path().to_owned(),
+            drbd_names: Vec::new(),
+            peer: None,
+        };
+        assert_eq!(files.read().damage, Suspicion::None);
+        // A link to itself makes `stat` fail.
+        std::os::unix::fs::symlink(damage::FILE, dir.path().join(damage::FILE)).unwrap();
+        assert_eq!(files.read().damage, Suspicion::Recorded);
     }
 }
