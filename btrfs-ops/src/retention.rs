@@ -35,10 +35,14 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::str::FromStr;
 
+/// The crate of the time types here.
+#[doc(no_inline)]
+pub use jiff;
 use jiff::civil::{DateTime, Weekday, date};
 use jiff::{SignedDuration, Timestamp, Zoned};
 
 use crate::error::{Error, ErrorKind, Result};
+use crate::info::SubvolumeInfo;
 
 /// A snapshot or another item that the policy may delete.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +69,12 @@ impl<K> Item<K> {
         }
     }
 
+    /// An item for a snapshot, taken when the subvolume was created; `None` if that is unknown.
+    #[must_use]
+    pub fn of(key: K, snapshot: &SubvolumeInfo) -> Option<Self> {
+        Some(Self::new(key, snapshot.otime?.try_into().ok()?))
+    }
+
     /// The same item, counted as important.
     #[must_use]
     pub fn important(mut self) -> Self {
@@ -87,7 +97,7 @@ impl<K> Item<K> {
 #[non_exhaustive]
 pub enum Pin {
     /// The last snapshot that also exists on a target: without it, the next send must be a full
-    /// one.
+    /// one. Pin one for each target.
     LastCommon,
     /// It is what a mount of the file system without options shows.
     DefaultSubvolume,
@@ -640,6 +650,35 @@ pub struct Limits {
 }
 
 impl Limits {
+    /// Keeps the newest `count` items, and the pinned ones.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use btrfs_ops::retention::{Item, Limits, jiff::Zoned};
+    /// use btrfs_ops::{DeleteOptions, Scope, Subvolume};
+    ///
+    /// let snapshots = Subvolume::open("/srv/store1/hourly")?;
+    /// let mut items = Vec::new();
+    /// for snapshot in btrfs_ops::list(&snapshots, Scope::Below)?.subvolumes {
+    ///     items.extend(Item::of(snapshot.info.id, &snapshot.info));
+    /// }
+    /// for verdict in Limits::last(3).judge(&items, &Zoned::now(), false) {
+    ///     if !verdict.keep() {
+    ///         btrfs_ops::delete_by_id(&snapshots, verdict.key, &DeleteOptions::new())?;
+    ///     }
+    /// }
+    /// # Ok::<(), btrfs_ops::Error>(())
+    /// ```
+    #[doc(alias = "btrfs snapshot retention", alias = "snapper cleanup")]
+    #[must_use]
+    pub fn last(count: u32) -> Self {
+        Self {
+            number: Range::exactly(count),
+            ..Self::default()
+        }
+    }
+
     /// Decides about every item, in the order given; with `scarce`, the lower ends of ranges apply.
     #[must_use]
     pub fn judge<K: Clone>(&self, items: &[Item<K>], now: &Zoned, scarce: bool) -> Vec<Verdict<K>> {

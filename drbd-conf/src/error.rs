@@ -293,7 +293,9 @@ impl Error {
 /// Keeps the original, for [`io::Error::get_ref`] and [`io::Error::downcast`].
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
+        let is_unknown = |diagnostic: &Diagnostic| diagnostic.code == "unknown-resource";
         let kind = match error.kind() {
+            _ if error.diagnostics().iter().any(is_unknown) => io::ErrorKind::NotFound,
             ErrorKind::Io => error
                 .0
                 .io

@@ -168,19 +168,17 @@ impl<C: Connector> Drbd<C> {
     ///
     /// # Examples
     ///
-    /// Prints the roles until nothing has changed for five seconds:
+    /// Prints the changes until there has been none for five seconds:
     ///
     /// ```no_run
-    /// use drbd_nl::{Drbd, ObjectState, Update};
+    /// use drbd_nl::{Drbd, Update};
     /// use std::time::Duration;
     ///
     /// let mut watcher = Drbd::open()?.watch()?;
     /// while let Some(update) = watcher.next_update(Duration::from_secs(5))? {
     ///     let (Update::Changed(changes) | Update::Resynced(changes)) = update else { continue };
     ///     for change in changes {
-    ///         if let Some(ObjectState::Resource(resource)) = change.new {
-    ///             println!("{} is {}", resource.name, resource.role);
-    ///         }
+    ///         println!("{change}");
     ///     }
     /// }
     /// # Ok::<(), drbd_nl::Error>(())

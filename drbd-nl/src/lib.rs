@@ -106,7 +106,7 @@
 //!     match update? {
 //!         Update::Changed(changes) | Update::Resynced(changes) => {
 //!             for change in changes {
-//!                 println!("{:?} {}", change.action, change.object);
+//!                 println!("{change}");
 //!             }
 //!         }
 //!         Update::Helper(helper) => println!("helper {}", helper.name),
@@ -125,7 +125,8 @@
 //! let state = drbd.snapshot(limit)?;
 //! let r0 = state.resource("r0").ok_or("there is no r0")?;
 //! let obstacles = r0.promotion_obstacles();
-//! if obstacles.is_empty() {
+//! // An unreachable peer is no obstacle, but it may be Primary.
+//! if obstacles.is_empty() && r0.is_connected() {
 //!     drbd.primary(&r0.name, limit)?.done()?;
 //! }
 //! for obstacle in obstacles {

@@ -459,7 +459,8 @@ impl Container {
     ///
     /// An init that was just started may not handle the signal yet, so it is
     /// sent again when init is ready. If init ignores it, the result at the
-    /// deadline is [`Outcome::Unknown`]; use [`Container::stop`] then.
+    /// deadline is [`Outcome::Unknown`]; use [`Container::stop`] then. A frozen
+    /// container cannot react, so call [`Container::unfreeze`] first.
     ///
     /// # Errors
     ///

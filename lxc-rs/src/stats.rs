@@ -25,8 +25,9 @@ pub struct Stats {
     pub memory: Option<MemoryStats>,
     /// CPU time.
     pub cpu: Option<CpuStats>,
-    /// Block I/O in total. I/O that passes through stacked devices, such as DRBD and its backing
-    /// disk, counts once. Only a loop device counts again on the disk that holds its file.
+    /// Block I/O in total, on any device that the kernel has charged to the container. I/O that
+    /// passes through stacked devices, such as DRBD and its backing disk, counts once. Only a loop
+    /// device counts again on the disk that holds its file.
     pub io: Option<IoStats>,
     /// Block I/O by the kernel's name of the device, such as `drbd0` or `sda`. Each layer of a stack
     /// has its own entry, so the sum can exceed [`io`](Self::io).

@@ -1,5 +1,7 @@
 //! A change of one object, with its old and its new state: [`Change`].
 
+use std::fmt;
+
 use super::event::Action;
 use super::keys::ObjectKey;
 use super::state::{Connection, Device, Path, PeerDevice, Resource, State};
@@ -53,7 +55,36 @@ pub enum ObjectState {
     Path(Box<Path>),
 }
 
+/// One line for a log, such as `resource r0: Secondary -> Primary`. It shows the main states, and
+/// no counters.
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [old, new] = [&self.old, &self.new].map(|state| {
+            state
+                .as_ref()
+                .map_or_else(|| "absent".to_owned(), ObjectState::summary)
+        });
+        if old == new {
+            write!(f, "{}: {new}", self.object)
+        } else {
+            write!(f, "{}: {old} -> {new}", self.object)
+        }
+    }
+}
+
 impl ObjectState {
+    fn summary(&self) -> String {
+        match self {
+            Self::Resource(r) if r.suspended.any() => format!("{}, suspended", r.role),
+            Self::Resource(r) => r.role.to_string(),
+            Self::Device(d) => d.disk_state.to_string(),
+            Self::Connection(c) => format!("{}, peer {}", c.state, c.peer_role),
+            Self::PeerDevice(p) => format!("{}, peer {}", p.replication, p.peer_disk_state),
+            Self::Path(p) if p.established == Some(true) => "established".to_owned(),
+            Self::Path(_) => "configured".to_owned(),
+        }
+    }
+
     pub(super) fn resource(resource: &Resource) -> Self {
         Self::Resource(Box::new(Resource {
             name: resource.name.clone(),

@@ -127,12 +127,18 @@ impl Resource {
 
     /// Whether this node could be made Primary now, as `drbdsetup events2`
     /// shows it (`may_promote`). DRBD itself decides in the end.
+    ///
+    /// An unreachable peer is no obstacle here, although it may be Primary.
+    /// Without quorum or a fencing policy, also require
+    /// [`Resource::is_connected`], or a lost link causes a split brain. With a
+    /// fencing policy, DRBD refuses the promotion until the peer is fenced.
     #[must_use]
     pub fn may_promote(&self) -> bool {
         self.promotion_obstacles().is_empty()
     }
 
-    /// All reasons why [`Resource::may_promote`] is false.
+    /// All reasons why [`Resource::may_promote`] is false. An unreachable peer
+    /// is not among them.
     #[must_use]
     pub fn promotion_obstacles(&self) -> Vec<Obstacle> {
         let mut obstacles = Vec::new();

@@ -384,8 +384,8 @@ pub(crate) fn devices_of(fsid: Fsid) -> Result<Vec<DeviceNumber>> {
 /// # Errors
 ///
 /// [`ErrorKind::Busy`] with [`Error::holders`]; nothing was changed then.
-/// [`ErrorKind::NotFound`] if there is no such path. It is not an error if
-/// nothing is mounted there.
+/// [`ErrorKind::NotFound`] if there is no such path, which the cleanup after a
+/// failed mount should accept. It is not an error if nothing is mounted there.
 ///
 /// # Privileges
 ///
