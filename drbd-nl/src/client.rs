@@ -381,7 +381,7 @@ where
     ///     Err(error) if error.kind() == ErrorKind::PeerIsPrimary => println!("the peer is Primary"),
     ///     outcome => outcome?.done()?,
     /// }
-    /// # Ok::<(), drbd_nl::Error>(())
+    /// # Ok::<(), std::io::Error>(())
     /// ```
     #[doc(
         alias = "drbdsetup primary",
@@ -410,7 +410,7 @@ where
     ///
     /// let r0 = ResourceName::new("r0")?;
     /// Drbd::open()?.secondary(&r0, Duration::from_secs(30))?.done()?;
-    /// # Ok::<(), drbd_nl::Error>(())
+    /// # Ok::<(), std::io::Error>(())
     /// ```
     #[doc(
         alias = "drbdsetup secondary",
@@ -439,7 +439,7 @@ where
     ///
     /// let r0 = ResourceName::new("r0")?;
     /// Drbd::open()?.down(&r0, Duration::from_secs(30))?.done()?;
-    /// # Ok::<(), drbd_nl::Error>(())
+    /// # Ok::<(), std::io::Error>(())
     /// ```
     #[doc(alias = "drbdsetup down", alias = "drbdadm down")]
     pub fn down(&self, resource: &ResourceName, timeout: Duration) -> Result<Outcome> {

@@ -360,15 +360,12 @@ impl From<Error> for io::Error {
     }
 }
 
-/// Lets `?` convert the errors of parsing into [`Error`] and [`io::Error`].
+/// Lets `?` convert the errors of parsing into [`io::Error`].
+///
+/// [`Error`] must have no such conversion. While it converts only from itself, the compiler infers
+/// it as the error type of a closure that uses `?`, and released programs rely on that.
 macro_rules! invalid_input {
-    ($($error:ty => $target:literal,)*) => {$(
-        impl From<$error> for Error {
-            fn from(error: $error) -> Self {
-                Self::local("parse", $target, ErrorKind::InvalidInput, error.to_string())
-            }
-        }
-
+    ($($error:ty),*) => {$(
         impl From<$error> for io::Error {
             fn from(error: $error) -> Self {
                 Self::new(io::ErrorKind::InvalidInput, error)
@@ -377,22 +374,11 @@ macro_rules! invalid_input {
     )*};
 }
 
-invalid_input! {
-    InvalidAddress => "address",
-    InvalidName => "name",
-    OptionError => "option",
-    UnknownWord => "word",
-}
-
-impl From<Rejected> for Error {
-    fn from(error: Rejected) -> Self {
-        Self::new("check", "options", error.into())
-    }
-}
+invalid_input!(InvalidAddress, InvalidName, OptionError, UnknownWord);
 
 impl From<Rejected> for io::Error {
     fn from(error: Rejected) -> Self {
-        Error::from(error).into()
+        Error::new("check", "options", error.into()).into()
     }
 }
 

@@ -15,7 +15,7 @@
 //!     })
 //! })?;
 //! drbd.primary(&r0, Duration::from_secs(10))?.done()?;
-//! # Ok::<(), drbd_nl::Error>(())
+//! # Ok::<(), std::io::Error>(())
 //! ```
 //!
 //! # Overview

@@ -250,7 +250,7 @@ pub enum Operation {
     /// }
     /// let connect = Operation::Connect { connection, name: Some("node1".into()), options };
     /// Drbd::open()?.run(&connect, Duration::from_secs(30))?.done()?;
-    /// # Ok::<(), drbd_nl::Error>(())
+    /// # Ok::<(), std::io::Error>(())
     /// ```
     #[doc(alias = "drbdsetup connect", alias = "drbdadm connect")]
     Connect {
@@ -301,7 +301,7 @@ pub enum Operation {
     /// let connection = ConnectionRef::only("r0".parse()?);
     /// let change = Operation::ChangeNetOptions { connection, base: Base::Current, options };
     /// Drbd::open()?.run(&change, Duration::from_secs(30))?.done()?;
-    /// # Ok::<(), drbd_nl::Error>(())
+    /// # Ok::<(), std::io::Error>(())
     /// ```
     #[doc(alias = "drbdsetup net-options")]
     ChangeNetOptions {
@@ -322,7 +322,7 @@ pub enum Operation {
     ///
     /// let connection = ConnectionRef::only("r0".parse()?);
     /// Drbd::open()?.run(&Operation::Disconnect { connection }, Duration::from_secs(30))?.done()?;
-    /// # Ok::<(), drbd_nl::Error>(())
+    /// # Ok::<(), std::io::Error>(())
     /// ```
     #[doc(alias = "drbdsetup disconnect", alias = "drbdadm disconnect")]
     Disconnect {

@@ -59,7 +59,7 @@ impl<T: Transport> Watcher<T> {
     ///
     /// let r0 = ResourceName::new("r0")?;
     /// Drbd::open()?.watch()?.wait_connect(&r0, Duration::from_secs(60))?;
-    /// # Ok::<(), drbd_nl::Error>(())
+    /// # Ok::<(), std::io::Error>(())
     /// ```
     #[doc(alias = "drbdsetup wait-connect", alias = "drbdadm wait-connect")]
     pub fn wait_connect(&mut self, resource: &ResourceName, timeout: Duration) -> Result<()> {
@@ -80,7 +80,7 @@ impl<T: Transport> Watcher<T> {
     ///
     /// let r0 = ResourceName::new("r0")?;
     /// Drbd::open()?.watch()?.wait_sync(&r0, Duration::from_secs(3600))?;
-    /// # Ok::<(), drbd_nl::Error>(())
+    /// # Ok::<(), std::io::Error>(())
     /// ```
     #[doc(alias = "drbdsetup wait-sync", alias = "drbdadm wait-sync")]
     pub fn wait_sync(&mut self, resource: &ResourceName, timeout: Duration) -> Result<()> {

@@ -40,25 +40,18 @@ fn a_syntax_error_in_drbd_conf_is_one_line_with_its_position() {
 
 #[test]
 fn parse_errors_convert_to_invalid_input() {
-    fn kinds<E: Clone + Into<io::Error> + Into<drbd_nl::Error>>(
-        error: E,
-    ) -> (ErrorKind, drbd_nl::ErrorKind) {
-        let (system, own): (io::Error, drbd_nl::Error) = (error.clone().into(), error.into());
-        (system.kind(), own.kind())
-    }
-    let invalid = (ErrorKind::InvalidInput, drbd_nl::ErrorKind::InvalidInput);
+    let errors: [io::Error; 4] = [
+        "a b".parse::<drbd_nl::ResourceName>().unwrap_err().into(),
+        "a b".parse::<drbd_nl::Address>().unwrap_err().into(),
+        "a b".parse::<drbd_nl::Role>().unwrap_err().into(),
+        drbd_nl::NetOptions::new()
+            .set("a b", "1")
+            .unwrap_err()
+            .into(),
+    ];
     assert_eq!(
-        kinds("a b".parse::<drbd_nl::ResourceName>().unwrap_err()),
-        invalid
-    );
-    assert_eq!(
-        kinds("a b".parse::<drbd_nl::Address>().unwrap_err()),
-        invalid
-    );
-    assert_eq!(kinds("a b".parse::<drbd_nl::Role>().unwrap_err()), invalid);
-    assert_eq!(
-        kinds(drbd_nl::NetOptions::new().set("a b", "1").unwrap_err()),
-        invalid
+        errors.map(|error| error.kind()),
+        [ErrorKind::InvalidInput; 4]
     );
 }
 

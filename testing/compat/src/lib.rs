@@ -9,6 +9,7 @@
 )]
 
 mod exit_statuses;
+mod inference;
 mod old_names;
 mod restored;
 #[cfg(feature = "tools")]
