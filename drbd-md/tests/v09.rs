@@ -627,7 +627,6 @@ fn an_unapplied_activity_log_makes_convert_and_dump_fail() {
             .kind(),
         ErrorKind::TooSmall
     );
-    assert_eq!(sb.effective_size, Sectors(sb.effective_size.0));
 }
 
 /// Any bytes give an answer, and reading functions write nothing.

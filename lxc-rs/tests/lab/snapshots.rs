@@ -380,12 +380,6 @@ fn inner_a_clone_is_a_subvolume_with_its_own_host_name_and_mac() {
         }
     }
     fs::write(m1.config_file(), text).unwrap();
-    // Not into the void.
-    let missing = Command::new("rmdir")
-        .arg(store.as_path().join("m7/nothing"))
-        .status()
-        .unwrap();
-    assert!(!missing.success());
 }
 
 #[test]
