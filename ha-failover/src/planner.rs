@@ -68,6 +68,12 @@ const REQUESTS_EXPLAINING_PRIMARY: [&str; 6] = [
 pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Plan, Refusal> {
     let mut planner = Planner::new(facts, resource, request);
     if planner.check_preconditions(request) && planner.check_is_managed(request) {
+        if matches!(
+            request,
+            Request::Start | Request::Handover { .. } | Request::Takeover(_)
+        ) {
+            planner.replace_missing_helper();
+        }
         match request {
             Request::Prepare => planner.configure(true, resource.deadlines.connect),
             Request::Up => planner.configure(false, resource.deadlines.connect),

@@ -115,6 +115,7 @@ impl HostSnapshot {
         let partitions = node_ops::host::kernel_file(Path::new("/proc/partitions"));
         let partitions = String::from_utf8_lossy(&partitions.unwrap_or_default()).into_owned();
         Ok(HostSnapshot {
+            missing_programs: missing_programs(&module),
             module,
             strangers,
             held,
@@ -125,7 +126,6 @@ impl HostSnapshot {
             links: seen(&mut unseen, UnseenKind::Interfaces, links.map(Some)),
             maintenance: seen(&mut unseen, UnseenKind::Maintenance, maintenance),
             interrupted_change: crate::state::change::interrupted(&node.local.state_dir),
-            missing_programs: missing_programs(&node.helper),
             words: [
                 CURRENT_DIR,
                 SPLIT_BRAIN_DIR,
@@ -235,13 +235,17 @@ fn sizes(table: &str) -> BTreeMap<String, u64> {
     rows.collect()
 }
 
-fn missing_programs(helper: &Path) -> Vec<String> {
+fn missing_programs(module: &Module) -> Vec<String> {
     let mut missing = Vec::new();
     let runs = |path: &Path| {
         fs::metadata(path).is_ok_and(|m| m.is_file() && m.permissions().mode() & 0o111 != 0)
     };
-    if !runs(helper) {
-        missing.push(helper.display().to_string());
+    let current = module.helper.as_deref().map(Path::new);
+    let current = current.filter(|helper| *helper != module.wanted_helper);
+    for helper in [module.wanted_helper.as_path()].into_iter().chain(current) {
+        if !runs(helper) {
+            missing.push(helper.display().to_string());
+        }
     }
     let mkfs = [
         "/usr/sbin/mkfs.btrfs",

@@ -566,6 +566,23 @@ fn a_connected_standby_is_degraded_until_it_has_evidence_for_a_takeover() {
     assert_eq!(codes(&facts), []);
 }
 
+#[test]
+fn takeover_first_replaces_a_usermode_helper_that_no_longer_exists() {
+    let first_step = |facts: &Facts| {
+        plan(facts, &resource(), &takeover()).unwrap().steps[0]
+            .action
+            .name()
+    };
+    let mut facts = survivor();
+    facts.module.wanted_helper = "/opt/new/program".into();
+    facts.module.helper = Some("/opt/old/program".into());
+    assert_ne!(first_step(&facts), "set-helper");
+    facts.missing_programs.push("/opt/old/program".into());
+    assert_eq!(first_step(&facts), "set-helper");
+    facts.missing_programs.push("/opt/new/program".into());
+    assert_eq!(errors(&facts, &takeover()), [Code::ProgramMissing]);
+}
+
 /// The standby has booted and was resynced, and no command has run on it since.
 #[test]
 fn resync_that_ended_in_this_boot_proves_the_data_current_for_a_takeover() {

@@ -70,6 +70,20 @@ impl Planner<'_> {
         }
     }
 
+    /// Plans to replace a usermode helper that no longer exists, as after the program was moved.
+    /// Without an answer to `fence-peer`, DRBD refuses to promote a node whose peer is gone.
+    pub(in crate::planner) fn replace_missing_helper(&mut self) {
+        let missing = &self.facts.missing_programs;
+        if self
+            .foreign_usermode_helper()
+            .is_some_and(|helper| missing.contains(&helper))
+        {
+            self.check_helper_installed();
+            let helper = self.facts.module.wanted_helper.clone();
+            self.add_step(Action::SetHelper { helper }, QUICK_STEP_DEADLINE);
+        }
+    }
+
     /// Returns the program that the kernel calls for DRBD's handlers, if it is not the wanted
     /// helper.
     pub(in crate::planner) fn foreign_usermode_helper(&self) -> Option<String> {
