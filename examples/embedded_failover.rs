@@ -8,8 +8,9 @@
 //! both#  embedded_failover prepare
 //! node1# embedded_failover initialize /srv/images/db
 //! node1# embedded_failover switch
-//! node1# embedded_failover takeover    # node2 has failed
-//! node2# embedded_failover boot        # at each boot
+//! node1# embedded_failover takeover    # node2 has failed, whether it was active or not
+//! node2# embedded_failover boot        # at each boot; waits for a late peer
+//! node2# embedded_failover shutdown    # before each shutdown
 //! ```
 
 #[path = "lab/embedded.rs"]
@@ -116,9 +117,14 @@ fn main() -> Result<ExitCode> {
             drbd.wait_disconnect(&"r0".parse()?, Duration::from_secs(30))?;
             run(Takeover::default().into())?;
         }
-        ["boot"] => operate::boot(&cluster, &[], &mut { print })?.done()?,
+        ["boot"] => {
+            // The second call finishes whatever the first could not.
+            drop(operate::boot(&cluster, &[], &mut { print })?);
+            cluster.retry_boot(&[], &mut { print })?.done()?;
+        }
+        ["shutdown"] => cluster.shutdown_system(&[], &mut { print })?.done()?,
         ["wait-sync"] => operate::wait_sync(&cluster, "r0", TIMEOUT, &mut { print })?.done()?,
-        _ => return Err("usage: embedded_failover [prepare | initialize IMAGE | switch | takeover | boot | wait-sync]".into()),
+        _ => return Err("usage: embedded_failover [prepare | initialize IMAGE | switch | takeover | boot | shutdown | wait-sync]".into()),
     }
     Ok(ExitCode::SUCCESS)
 }

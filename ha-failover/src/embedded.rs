@@ -20,7 +20,9 @@ impl Cluster {
     /// [`Cluster::serve_if_called`] next.
     ///
     /// Each node needs the program under the same path, and it must build the same placement there.
-    /// The kernel starts it in `/`, without the user's environment.
+    /// The kernel starts it in `/`, without the user's environment. The path is that of this
+    /// process with all symbolic links resolved. If an upgrade changes it, set
+    /// [`Local::usermode_helper`](crate::placement::Local::usermode_helper) to a link that stays.
     ///
     /// # Errors
     ///
@@ -54,7 +56,9 @@ impl Cluster {
     /// ```
     #[doc(alias = "usermode_helper", alias = "failover serve-peer")]
     pub fn embedded(placement: Placement) -> Result<Self> {
-        let program = env::current_exe()
+        let named = placement.local.usermode_helper.clone();
+        let program = named
+            .map_or_else(env::current_exe, Ok)
             .map_err(|e| Error::io(ErrorKind::Observe, "the path of this program is unknown", e))?;
         let mut cluster = Self::new(placement, &host_name()?).with_helper(&program);
         cluster.peer_program = Some(usable_path(&program)?.to_owned());
@@ -67,7 +71,10 @@ impl Cluster {
     /// Call it before the program reads its arguments or writes to standard output. A call by DRBD
     /// is recognized by its parent, a kernel thread; one by a peer has the only argument
     /// `serve-peer`. DRBD waits for the answer, so the code before this call must use neither DRBD
-    /// nor the store.
+    /// nor the store. If that code exits, DRBD takes its status for the answer: 4 and 7 say that
+    /// the peer is fenced, so it must not exit with those.
+    ///
+    /// Like `drbd-helper`, it also runs the handlers in `/etc/ha-failover/handlers.toml`.
     #[doc(alias = "drbd-helper", alias = "serve-peer")]
     #[must_use = "the process must exit with this status, which is DRBD's answer"]
     pub fn serve_if_called(&self) -> Option<ExitCode> {

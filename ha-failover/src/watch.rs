@@ -54,12 +54,29 @@ fn idle_interval(stores: usize) -> Duration {
 /// The result of one poll.
 #[derive(Debug)]
 pub struct Update {
-    /// The snapshot, or why none could be taken.
-    #[doc(alias = "snapshot")]
+    /// See [`Update::into_snapshot`].
+    #[doc(hidden)]
     pub picture: Result<Snapshot>,
-    /// Whether the peers have been queried. That may take 20 s, and the first polls do not wait.
-    #[doc(alias = "complete")]
+    /// See [`Update::includes_peers`].
+    #[doc(hidden)]
     pub whole: bool,
+}
+
+impl Update {
+    /// Whether the peers have been queried. That may take 20 s, and the first polls do not wait.
+    #[must_use]
+    pub fn includes_peers(&self) -> bool {
+        self.whole
+    }
+
+    /// The state of all stores.
+    ///
+    /// # Errors
+    ///
+    /// Why this poll could not read it. Later polls try again.
+    pub fn into_snapshot(self) -> Result<Snapshot> {
+        self.picture
+    }
 }
 
 /// The options of [`Cluster::watch`]. By default: all resources, without facts.
@@ -100,8 +117,8 @@ impl Cluster {
     ///
     /// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
     /// for update in cluster.watch(WatchOptions::default()) {
-    ///     let is_complete = update.whole;
-    ///     let snapshot = update.picture?;
+    ///     let is_complete = update.includes_peers();
+    ///     let snapshot = update.into_snapshot()?;
     ///     if is_complete && snapshot.exit() == ha_failover::exit::DONE {
     ///         println!("all is healthy, as {} sees it", snapshot.node);
     ///         break;

@@ -15,15 +15,19 @@ use crate::model::evidence::{Attestation, FenceEvidence, Fencer, Power};
 #[non_exhaustive]
 pub enum Request {
     /// Load the module, create metadata on blank disks, configure as Secondary.
+    #[doc(alias = "failover prepare")]
     Prepare,
     /// Configure as Secondary: apply the activity log if needed, attach, connect. Never promotes.
+    #[doc(alias = "failover up")]
     Up,
     /// Like [`Request::Up`], with more time for a peer that is booting too.
     Boot,
     /// Remove the resource from the kernel.
+    #[doc(alias = "failover down")]
     Down,
     /// Before the first initialization: create one partition on each disk, for the volumes that use
     /// a partition in drbd.conf.
+    #[doc(alias = "failover partition")]
     #[non_exhaustive]
     Partition {
         /// Allows the contents of the disks to be destroyed: who decided it, and why.
@@ -31,6 +35,7 @@ pub enum Request {
     },
     /// Before another first initialization: remove DRBD's metadata from this node's disks, and
     /// delete this node's records about the store.
+    #[doc(alias = "failover wipe-metadata")]
     #[non_exhaustive]
     WipeMetadata {
         /// Allows this node's replica of an existing store to be destroyed: who decided it, and
@@ -38,6 +43,7 @@ pub enum Request {
         erase: Option<Attestation>,
     },
     /// This node's part of using larger disks: partition, DRBD's device, file system.
+    #[doc(alias = "failover grow")]
     #[non_exhaustive]
     Grow {
         /// The space that the peer's disk offers for the store's volume, according to its facts, in
@@ -47,11 +53,14 @@ pub enum Request {
         wait_sync: bool,
     },
     /// Adopt a running resource on this node, without downtime.
+    #[doc(alias = "failover adopt")]
     Adopt,
     /// Hand the resource back to other tools on this node, without downtime.
+    #[doc(alias = "failover hand-back")]
     HandBack,
     /// The first initialization, once: this node's empty disk becomes the source of the data, with
     /// a new file system.
+    #[doc(alias = "failover initialize")]
     #[non_exhaustive]
     Initialize {
         /// Wait until the peer has a complete replica.
@@ -76,6 +85,7 @@ pub enum Request {
     },
     /// The active node's half of a switchover: stop and wait for the target. Rolls back if the
     /// target does not take over.
+    #[doc(alias = "failover release")]
     #[non_exhaustive]
     Release {
         /// The target node; by default the one that is waiting.
@@ -88,6 +98,7 @@ pub enum Request {
         peer_armed: Armed,
     },
     /// The target's half of a switchover: wait until the peer releases, then become active.
+    #[doc(alias = "failover handover")]
     #[non_exhaustive]
     Handover {
         /// The digest of the peer's placement, to compare before anything stops.
@@ -103,14 +114,17 @@ pub enum Request {
     Takeover(Takeover),
     /// Replace this node's replica by the peer's, if the two differ although both count as
     /// UpToDate.
+    #[doc(alias = "failover resync")]
     #[non_exhaustive]
     Resync {
         /// Accepts the loss of this node's replica: who decided it, and why.
         accept: Attestation,
     },
     /// Apply a changed placement file while this node is active.
+    #[doc(alias = "failover reload")]
     Reload,
     /// Restart one container.
+    #[doc(alias = "failover restart")]
     #[non_exhaustive]
     Restart {
         /// The container.
@@ -120,6 +134,7 @@ pub enum Request {
         if_ended: bool,
     },
     /// After a split brain: this node's part of the resolution.
+    #[doc(alias = "failover resolve-split-brain")]
     #[non_exhaustive]
     ResolveSplitBrain {
         /// The node whose changes since the split are discarded.
@@ -131,6 +146,7 @@ pub enum Request {
         accept: Attestation,
     },
     /// Take a snapshot of a container.
+    #[doc(alias = "failover snapshot")]
     #[non_exhaustive]
     Snapshot {
         /// The container.
@@ -139,6 +155,7 @@ pub enum Request {
         name: String,
     },
     /// Create a new container from a snapshot.
+    #[doc(alias = "failover restore-snapshot")]
     #[non_exhaustive]
     RestoreSnapshot {
         /// The container that the snapshot was taken of.
@@ -149,6 +166,7 @@ pub enum Request {
         into: String,
     },
     /// Delete a snapshot.
+    #[doc(alias = "failover delete-snapshot")]
     #[non_exhaustive]
     DeleteSnapshot {
         /// The container that the snapshot was taken of.
@@ -157,18 +175,21 @@ pub enum Request {
         name: String,
     },
     /// Stop one container, and keep it stopped on whichever node is active.
+    #[doc(alias = "failover stop-container")]
     #[non_exhaustive]
     StopContainer {
         /// The container.
         container: String,
     },
     /// Start one container, and end a [`Request::StopContainer`].
+    #[doc(alias = "failover start-container")]
     #[non_exhaustive]
     StartContainer {
         /// The container.
         container: String,
     },
     /// Replace a container's root file system and configuration with a snapshot's.
+    #[doc(alias = "failover rollback")]
     #[non_exhaustive]
     Rollback {
         /// The container.

@@ -25,6 +25,9 @@ use startup::{HANDED_BACK, plan_event, stays_secondary, up_and_start};
 /// Brings resources up in parallel, and starts those that this node owns once the peer has
 /// connected and agrees, 16 per CPU at a time. An empty `only` selects all resources.
 ///
+/// A resource whose peer is late stays down, although the boot succeeds. Call
+/// [`Cluster::retry_boot`] afterwards to start it when the peer appears.
+///
 /// # Errors
 ///
 /// [`ErrorKind::UnknownResource`](crate::ErrorKind::UnknownResource). The result for each resource is in the report.
@@ -86,7 +89,7 @@ impl Cluster {
     /// # Errors
     ///
     /// As [`boot`].
-    #[doc(hidden)]
+    #[doc(alias = "failover shutdown --system")]
     pub fn shutdown_system(
         &self,
         only: &[String],
@@ -102,7 +105,7 @@ impl Cluster {
     /// # Errors
     ///
     /// As [`boot`].
-    #[doc(hidden)]
+    #[doc(alias = "failover boot --retry")]
     pub fn retry_boot(&self, only: &[String], observer: &mut dyn Observer) -> Result<GroupReport> {
         let slots = Slots::default();
         each(self, only, observer, |cluster, name, reporter| {

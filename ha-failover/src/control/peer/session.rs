@@ -384,6 +384,13 @@ mod tests {
             ("", timeout, "timed out", "takeover-all node2"),
             ("", unknown, "not resolve", "`ssh` in the entry of node2"),
             ("", "sh: 1: failover: not found\n", "not found", "install"),
+            ("", "sh: 1: /opt/x: not found\n", "not found", "as /opt/x"),
+            (
+                "",
+                "bash: line 1: /opt/x: Permission denied\n",
+                "denied",
+                "as /opt/x",
+            ),
             (
                 "",
                 "failover: placement x: wrong\n",

@@ -112,7 +112,9 @@ impl Peer for Ssh {
 /// Chooses the hint for a failed connection. OpenSSH reports the cause only as text.
 pub(super) fn connection_hint(node: &str, stderr: &str) -> String {
     let has = |texts: &[&str]| texts.iter().any(|text| stderr.contains(text));
-    if super::keys::known_hosts(node).exists()
+    if let Some(path) = path_that_shell_cannot_run(stderr) {
+        format!("install this program on {node} as {path}, with permission to execute it")
+    } else if super::keys::known_hosts(node).exists()
         && has(&["Host key verification failed", "Permission denied"])
     {
         format!(
@@ -127,8 +129,6 @@ pub(super) fn connection_hint(node: &str, stderr: &str) -> String {
         )
     } else if has(&["Could not resolve hostname"]) {
         format!("set `ssh` in the entry of {node} in the placement to its address")
-    } else if is_missing_path(stderr) {
-        format!("install this program on {node}, under the same path")
     } else if has(&["command not found", ": not found"]) {
         format!("install ha-failover on {node}")
     } else if has(&["failover: "]) {
@@ -141,15 +141,19 @@ pub(super) fn connection_hint(node: &str, stderr: &str) -> String {
     }
 }
 
-/// Whether a shell has not found a program by its absolute path, as in `sh: 1: /opt/tool: not found`.
-fn is_missing_path(stderr: &str) -> bool {
-    stderr.lines().any(|line| {
+/// The absolute path in a shell's complaint such as `sh: 1: /opt/tool: not found`.
+fn path_that_shell_cannot_run(stderr: &str) -> Option<&str> {
+    stderr.lines().find_map(|line| {
         let mut parts = line.rsplit(": ");
-        matches!(
-            parts.next(),
-            Some("not found" | "No such file or directory")
-        ) && parts.next().is_some_and(|path| path.starts_with('/'))
-            && parts.last().is_some_and(|shell| shell.ends_with("sh"))
+        let (cause, path, shell) = (parts.next()?, parts.next()?, parts.last()?);
+        let causes = [
+            "not found",
+            "No such file or directory",
+            "Permission denied",
+        ];
+        // A path with a hidden name is a start-up file such as `.bashrc`.
+        let is_program = path.starts_with('/') && !path.contains("/.");
+        (causes.contains(&cause) && is_program && shell.ends_with("sh")).then_some(path)
     })
 }
 
