@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
-use std::process::Command;
 
 use lxc_rs::{
     AttachCommand, CloneOptions, Container, ErrorKind, LxcPath, RestoreOptions, SnapshotOptions,
