@@ -52,7 +52,7 @@ rules() {
             !/^use / { found() }' \
         'ha-container/src/*.rs' ':!ha-container/src/usage.rs' ':!ha-container/src/archive/input.rs' lxc-rs/src/{shift,tree}.rs \
         btrfs-ops/src/nested.rs 'ha-failover/src/node/snapshots/*.rs' ha-failover/src/node/containers/{create,delete}.rs \
-        ha-admin/src/node/container{,/guest}.rs 'ha-backup/src/restore*.rs' ha-backup/src/{collect,parts,staging}.rs || failed=1
+        ha-admin/src/server/container{,/guest}.rs 'ha-backup/src/restore*.rs' ha-backup/src/{collect,parts,staging}.rs || failed=1
     return $failed
 }
 

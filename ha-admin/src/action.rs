@@ -10,13 +10,14 @@ use std::collections::BTreeMap;
 use ha_container::migration::Scope;
 use ha_failover::{Attestation, Request, Result};
 
-use crate::backup_program::Move;
+use crate::base::error::failed;
+use crate::base::parallel::side_by_side;
 use crate::ensemble::{Ensemble, Machine};
-use crate::error::failed;
-use crate::host::Host;
-use crate::hosts::Hosts;
-use crate::plan::Reporter;
+use crate::model::backup_program::Move;
+use crate::progress::reporter::Reporter;
 use crate::protocol::{Call, DiskInfo, SshIdentity};
+use crate::session::host::Host;
+use crate::session::hosts::Hosts;
 
 /// What a step does on its node. Each is safe to repeat.
 pub(crate) enum Action {
@@ -261,22 +262,6 @@ fn in_parallel(resource: &str, requests: Vec<(&Host, Request)>) -> Result<()> {
     side_by_side(requests, |(host, request)| host.operate(resource, request))
         .into_iter()
         .collect()
-}
-
-fn side_by_side<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
-    std::thread::scope(|scope| {
-        let work = &work;
-        let threads = Vec::from_iter(
-            items
-                .into_iter()
-                .map(|item| scope.spawn(move || work(item))),
-        );
-        Vec::from_iter(threads.into_iter().map(|thread| {
-            thread
-                .join()
-                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        }))
-    })
 }
 
 /// An agent may have attached the old disk again before drbd.conf was changed.

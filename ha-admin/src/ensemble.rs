@@ -7,8 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use ha_failover::Result;
 use ha_failover::placement::Timing;
 
-use crate::hosts::{Hosts, quoted};
+use crate::base::ssh::quoted;
 use crate::protocol::{Call, EtcdLogin};
+use crate::session::hosts::Hosts;
 use certificates::Certificates;
 
 pub(crate) const UNIT: &str = "ha-failover-etcd.service";
@@ -198,7 +199,7 @@ impl Ensemble {
             100
         };
         // The token gives the cluster its id, by which an agent tells it from an earlier one.
-        let token = crate::blueprint::fnv1a(self.certificates.ca.certificate.as_bytes());
+        let token = crate::base::hash::fnv1a(self.certificates.ca.certificate.as_bytes());
         let mut text = format!(
             "{HEADER}
 ETCD_NAME={name}

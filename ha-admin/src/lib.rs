@@ -4,82 +4,59 @@
 //! returns a [`Plan`], which can be shown or run. A plan is a function of the survey, so planning
 //! again resumes an interrupted operation.
 
+// The layers, lowest first: `base`, `model`, `protocol` and `applied`. On the nodes, `server` builds on those alone.
+// In the client follow `session`, `ensemble`, `progress`, `action`, `plan`, `planners` and `queries`.
 mod action;
-mod apply;
-#[doc(hidden)]
-pub mod backup_program;
-mod blueprint;
-pub mod change;
-mod checklist;
-mod containers;
-mod convert_container;
-mod create;
-mod create_container;
-mod diff;
-mod disk;
-mod enable;
+mod applied;
+mod base;
 mod ensemble;
-mod error;
-mod examination;
-mod files;
-mod generation;
-mod host;
-mod hosts;
-mod limits;
-mod listing;
-mod logs;
-mod machines;
-mod move_container;
-mod named;
-mod next_step;
-mod node;
+mod model;
 mod plan;
+mod planners;
+mod progress;
 mod protocol;
-mod random;
-mod ready;
-mod remove_container;
-mod remove_store;
-mod replace_disk;
-mod replace_node;
-mod restore;
-mod set_container;
-mod shell;
-mod steps;
-mod support_bundle;
-mod survey;
+mod queries;
+mod server;
+mod session;
 #[cfg(test)]
 mod tests;
 
-pub use apply::Apply;
-pub use blueprint::{ContainerNetwork, ContainerSource, CreateContainer, InterfaceAddress};
-pub use checklist::{Checklist, ChecklistItem, ItemState};
-pub use convert_container::ConvertContainer;
-pub use create::{Create, DrbdOption, NewNode};
-pub use enable::{
+pub use ha_failover::{Error, Result};
+#[doc(hidden)]
+pub use model::backup_program;
+pub use model::blueprint::{ContainerNetwork, ContainerSource, CreateContainer, InterfaceAddress};
+pub use model::files::Files;
+pub use model::limits::{CpuLimit, Limits, SizeLimit};
+pub use model::listed_container::ListedContainer;
+pub use model::ready::ReadyCheck;
+pub use plan::Plan;
+pub use planners::apply::Apply;
+pub use planners::change;
+pub use planners::convert_container::ConvertContainer;
+pub use planners::create::{Create, DrbdOption, NewNode};
+pub use planners::enable::{
     BackupTarget, Disable, EnableAutomatic, EnableBackups, EnableFencing, EnableMonitoring, Engine,
     ExistingEtcd, FenceAgent, Receiver, ReceiverFormat, Tiebreaker, Witness,
 };
-pub use files::Files;
-pub use ha_failover::{Error, Result};
-pub use host::Host;
-pub use hosts::{Admin, Hosts};
-pub use limits::{CpuLimit, Limits, SizeLimit};
-pub use listing::{ContainerList, ListedContainer};
-pub use logs::ConsoleLog;
-pub use machines::{CheckMachines, Gap, GapKind, MachineReport, MachinesReport};
-pub use move_container::MoveContainer;
-pub use node::serve;
-pub use plan::{Difference, OMISSION, Plan, PlanSummary, PlannedStep, Progress, Reporter};
+pub use planners::move_container::MoveContainer;
+pub use planners::remove_container::RemoveContainer;
+pub use planners::remove_store::RemoveStore;
+pub use planners::replace_disk::ReplaceDisk;
+pub use planners::replace_node::ReplaceNode;
+pub use planners::restore::Restore;
+pub use planners::set_container::SetContainer;
+pub use planners::support_bundle::SupportBundle;
+pub use progress::reporter::{OMISSION, Reporter};
+pub use progress::summary::{Difference, PlanSummary, PlannedStep, Progress};
 pub use protocol::CommandOutput;
-pub use ready::ReadyCheck;
-pub use remove_container::RemoveContainer;
-pub use remove_store::RemoveStore;
-pub use replace_disk::ReplaceDisk;
-pub use replace_node::ReplaceNode;
-pub use restore::Restore;
-pub use set_container::SetContainer;
-pub use shell::Shell;
-pub use support_bundle::SupportBundle;
+pub use queries::checklist::{Checklist, ChecklistItem, ItemState};
+pub use queries::listing::ContainerList;
+pub use queries::logs::ConsoleLog;
+pub use queries::machines::{CheckMachines, Gap, GapKind, MachineReport, MachinesReport};
+pub use queries::shell::Shell;
+pub use server::serve;
+pub use session::host::Host;
+pub use session::hosts::{Admin, Hosts};
 pub use toml_edit;
 
 #[cfg(doctest)]

@@ -9,13 +9,13 @@ use ha_failover::Request;
 use ha_failover::disarmed::Mode;
 use serde::{Deserialize, Serialize};
 
-use crate::backup_program::{Backup, Move, MoveStep, Selection};
-use crate::blueprint::CreateContainer;
-use crate::examination::Tick;
-use crate::files::Files;
-use crate::generation::Generation;
-use crate::limits::Limits;
-use crate::named::{Contents, Version};
+use crate::model::backup_program::{Backup, Move, MoveStep, Selection};
+use crate::model::blueprint::CreateContainer;
+use crate::model::examination::Tick;
+use crate::model::files::Files;
+use crate::model::generation::Generation;
+use crate::model::limits::Limits;
+use crate::model::named::{Contents, Version};
 
 pub(crate) const VERSION: u32 = 1;
 /// Counts compatible additions. Release 0.2.1 has revision 0, and 0.2.2 revision 1.
@@ -28,6 +28,9 @@ pub(crate) const SILENCE: Duration = Duration::from_secs(45);
 
 /// The operation that starts the agents after it has changed the configuration.
 pub(crate) const ENABLE_AUTOMATIC: &str = "enable automatic";
+
+/// The operation that distributes an edit.
+pub(crate) const APPLY: &str = "apply";
 
 /// The operation that gives a node the others' files, whatever its own say.
 pub(crate) const REPLACE_NODE: &str = "replace-node";
@@ -71,7 +74,7 @@ pub(crate) enum Call {
     ReadExport(Box<CreateContainer>),
     InspectContainer(Box<CreateContainer>),
     BuildContainer(Box<CreateContainer>),
-    /// Only for a node whose [`Inspection`](crate::blueprint::Inspection) asks for it. The reply lists what the copy lacks.
+    /// Only for a node whose [`Inspection`](crate::model::blueprint::Inspection) asks for it. The reply lists what the copy lacks.
     FinishContainer {
         resource: String,
         name: String,
@@ -268,7 +271,7 @@ pub(crate) enum Call {
     DeleteRecords {
         resource: String,
     },
-    /// The reply is a [`MoveState`](crate::backup_program::MoveState).
+    /// The reply is a [`MoveState`](crate::model::backup_program::MoveState).
     InspectMove(Box<Move>, MoveStep),
     Move(Box<Move>, MoveStep),
     /// Starts the sender or the receiver of a transfer.

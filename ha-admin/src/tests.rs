@@ -7,10 +7,11 @@ use ha_failover::facts::{Disk, Drbd, Link, PeerFacts, PeerVolume, Role, VolumeFa
 use ha_failover::ledger::OwnerRecord;
 use ha_failover::{Attestation, Code, Facts, Finding, Severity};
 
-use crate::blueprint::{ContainerHost, Inspection};
-use crate::generation::Generation;
+use crate::model::blueprint::{ContainerHost, Inspection};
+use crate::model::generation::Generation;
+use crate::planners::disk;
+use crate::planners::survey::{NodeSurvey, Survey};
 use crate::protocol::{Applied, Call, DiskInfo, Inventory, NodeConfig};
-use crate::survey::{NodeSurvey, Survey};
 use crate::*;
 
 const SIZE: u64 = 1 << 30;

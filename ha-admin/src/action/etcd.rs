@@ -9,10 +9,10 @@ use super::wait::persist;
 use crate::ensemble::{
     Ensemble, Member, UNIT, erase_script, forget_replaced_script, start_beside_script, start_script,
 };
-use crate::host::Host;
-use crate::hosts::Hosts;
-use crate::plan::Reporter;
+use crate::progress::reporter::Reporter;
 use crate::protocol::{Call, EtcdMember, EtcdRequest};
+use crate::session::host::Host;
+use crate::session::hosts::Hosts;
 
 /// Covers a start and several elections. etcd also refuses changes until its members have been connected for a while.
 const PATIENCE: Duration = Duration::from_secs(90);

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use ha_failover::{Request, Result, human};
 
-use super::side_by_side;
-use crate::error::usage;
-use crate::host::Host;
-use crate::hosts::Hosts;
-use crate::plan::Reporter;
+use crate::base::error::usage;
+use crate::base::parallel::side_by_side;
+use crate::progress::reporter::Reporter;
 use crate::protocol::{Call, ZeroProgress};
+use crate::session::host::Host;
+use crate::session::hosts::Hosts;
 
 /// Whether this run has zeroed every replica. It is not stored, because a later run could not rely on it.
 #[derive(Clone, Default)]

@@ -5,10 +5,10 @@ use std::sync::mpsc::sync_channel;
 use ha_container::migration::Scope;
 use ha_failover::{Result, human};
 
-use crate::backup_program::{Move, MoveState, MoveStep};
-use crate::host::Host;
-use crate::plan::Reporter;
+use crate::model::backup_program::{Move, MoveState, MoveStep};
+use crate::progress::reporter::Reporter;
 use crate::protocol::Call;
+use crate::session::host::Host;
 
 pub(super) fn relay(
     (sender, receiver): (&Host, &Host),

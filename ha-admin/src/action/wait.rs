@@ -8,10 +8,10 @@ use ha_failover::facts::Disk;
 use ha_failover::operate::EventBody;
 use ha_failover::{Request, Result, human};
 
-use crate::error::failed;
-use crate::host::Host;
-use crate::plan::Reporter;
+use crate::base::error::failed;
+use crate::progress::reporter::Reporter;
 use crate::protocol::Call;
+use crate::session::host::Host;
 
 /// How long a resync may make no progress before the wait fails.
 const STALL: Duration = Duration::from_secs(600);

@@ -30,7 +30,7 @@ pub(crate) fn issue(ca: Option<Identity>, addresses: &[IpAddr]) -> Result<Certif
         IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
     };
 
-    use crate::error::Context;
+    use crate::base::error::Context;
 
     // They are valid from long ago, whatever the clocks say. etcd's gateway rejects a common name once it has users.
     let template = |role: &str, years: u64| {
@@ -88,7 +88,7 @@ pub(crate) fn issue(ca: Option<Identity>, addresses: &[IpAddr]) -> Result<Certif
 
 #[cfg(not(feature = "etcd"))]
 pub(crate) fn issue(_: Option<Identity>, _: &[IpAddr]) -> Result<Certificates> {
-    Err(crate::error::without_etcd())
+    Err(crate::base::error::without_etcd())
 }
 
 #[cfg(all(test, feature = "etcd"))]

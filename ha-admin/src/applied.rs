@@ -1,0 +1,43 @@
+//! Reads this node's record of the configuration that was last applied.
+
+use std::path::Path;
+
+use ha_failover::{Placement, Resource, Result};
+
+use crate::base::system;
+use crate::protocol::Applied;
+
+/// No resource has this name.
+pub(crate) const DIRECTORY: &str = ".config";
+
+pub(crate) const RECORD: &str = "applied.json";
+
+/// A damaged record is replaced by the next change.
+pub(crate) fn applied(state_dir: &Path) -> Result<Option<Applied>> {
+    Ok(system::read(&state_dir.join(DIRECTORY).join(RECORD))?
+        .and_then(|bytes| serde_json::from_slice(&bytes).ok()))
+}
+
+/// The resources as they were last applied, or else last used.
+pub(crate) fn earlier_resources(state_dir: &Path) -> Vec<Resource> {
+    if let Ok(Some(applied)) = applied(state_dir) {
+        return applied.files.resources();
+    }
+    last_used(state_dir)
+        .map(|placement| placement.resources)
+        .unwrap_or_default()
+}
+
+/// The placement of this node's latest operation.
+pub(crate) fn last_used(state_dir: &Path) -> Option<Placement> {
+    let mut copies = Vec::from_iter(
+        system::entries(state_dir)
+            .into_iter()
+            .map(|dir| dir.join("placement.toml")),
+    );
+    copies.sort_by_cached_key(|copy| copy.metadata().and_then(|m| m.modified()).ok());
+    copies
+        .iter()
+        .rev()
+        .find_map(|copy| Placement::load(copy).ok())
+}

@@ -1,0 +1,486 @@
+//! `enable backups`.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
+use std::str::FromStr;
+
+use ha_failover::{Code, Error, Finding, Resource, Result};
+
+use super::prerequisites::begin;
+use crate::action::Action;
+use crate::base::error::{Context, refusal, usage};
+use crate::base::hash::fnv1a;
+use crate::base::ssh::bare_key;
+use crate::base::ssh::quoted;
+use crate::base::system::run;
+use crate::ensemble::Machine;
+use crate::model::backup_program::Place;
+use crate::model::backup_settings::{other_options, value_in, with_values};
+use crate::model::named::{BACKUP_HOST_KEYS, BACKUP_KEY, NamedFile, backup_settings};
+use crate::model::units::backup_timers;
+use crate::plan::Plan;
+use crate::planners::change::{Activation, Change, NodeChange, Stage};
+use crate::planners::survey::{NodeSurvey, Survey};
+use crate::protocol::Call;
+use crate::session::hosts::Hosts;
+
+const HOST_ALIAS: &str = "ha-failover-backup";
+/// Prints the host's public keys, from its files or else from its own sshd.
+const HOST_KEYS: &str = r#"set -- ${SSH_CONNECTION-}
+{ cat /etc/ssh/ssh_host_*_key.pub; ssh-keyscan -T 20 -p "${4-}" "${3-}" | cut -d' ' -f2-; } 2>/dev/null </dev/null | sed 's/^/key=/'
+"#;
+
+/// Where backups go: `DIR`, or `[USER@]HOST:DIR`. Each store gets a directory below it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupTarget {
+    host: Option<String>,
+    dir: String,
+}
+
+/// Whether a word means the same in a settings file, to systemd and to a shell.
+fn is_literal(word: &str) -> bool {
+    !word.starts_with('-')
+        && word
+            .chars()
+            .all(|c| c.is_alphanumeric() || "/._-+@:".contains(c))
+}
+
+impl BackupTarget {
+    /// Settings with this [`retention`], which a later `enable backups` keeps.
+    pub(crate) fn settings(&self, resource: &Resource, retention: &str) -> Result<String> {
+        let own_login = EnableBackups {
+            target: self.clone(),
+            install_key: false,
+        };
+        own_login.settings(resource, Some(with_values(retention, &paths(resource)?)))
+    }
+
+    /// The directory of a store, with root's own login.
+    pub(crate) fn place(&self, resource: &str) -> Place {
+        let ssh = self
+            .host
+            .iter()
+            .flat_map(|host| ["ssh", "-o", "BatchMode=yes", host]);
+        Place::Directory(
+            format!("{}/{resource}", self.dir).into(),
+            ssh.map(str::to_owned).collect(),
+        )
+    }
+}
+
+impl std::fmt::Display for BackupTarget {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.host.iter().try_for_each(|host| write!(f, "{host}:"))?;
+        f.write_str(if self.dir.is_empty() { "/" } else { &self.dir })
+    }
+}
+
+impl FromStr for BackupTarget {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let (host, dir) = match text.split_once(":/").filter(|_| !text.starts_with('/')) {
+            Some((host, dir)) => (Some(host.replace(['[', ']'], "")), format!("/{dir}")),
+            None => (None, text.to_owned()),
+        };
+        if !dir.starts_with('/')
+            || dir.starts_with("//")
+            || !is_literal(&dir)
+            || host
+                .as_ref()
+                .is_some_and(|host| host.is_empty() || !is_literal(host))
+        {
+            return Err(usage(
+                "expected /DIR or [USER@]HOST:/DIR, of letters, digits and `._-+`",
+            ));
+        }
+        Ok(BackupTarget {
+            host,
+            dir: dir.trim_end_matches('/').to_owned(),
+        })
+    }
+}
+
+/// Schedules backups of all stores as stream files, and takes the first.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct EnableBackups {
+    /// Where they go.
+    pub target: BackupTarget,
+    /// Whether to install a key on the host. Otherwise root on each node must be able to log in there. The default is true.
+    pub install_key: bool,
+}
+
+/// The nodes' login on the backup host.
+pub(crate) struct Login {
+    pub(crate) private_key: Vec<u8>,
+    pub(crate) public_key: String,
+    pub(crate) host_keys: Vec<String>,
+    /// The script that confines the key. Nodes of release 0.2.2 cannot test the target through it.
+    pub(crate) forced_command: Option<String>,
+}
+
+impl Login {
+    /// Keeps the `present` key, if there is one.
+    fn prepare(
+        hosts: &Hosts,
+        host: &str,
+        present: Option<&NamedFile>,
+        forced_command: Option<String>,
+    ) -> Result<Self> {
+        let printed = hosts.run_script(host, HOST_KEYS)?;
+        let host_keys = BTreeSet::from_iter(
+            printed
+                .lines()
+                .filter_map(|line| bare_key(line.strip_prefix("key=")?).ok()),
+        );
+        if host_keys.is_empty() {
+            return Err(usage("its host keys cannot be read")
+                .remedy("give root on each node a login there, and add --own-login"));
+        }
+        let dir = tempfile::tempdir().context("cannot create a key")?;
+        let key = dir.path().join("key");
+        match present {
+            Some(file) => node_ops::files::replace(&key, &file.content)
+                .context("cannot read the present key")?,
+            None => drop(run(Command::new("ssh-keygen")
+                .args(["-q", "-t", "ed25519", "-N", "", "-f"])
+                .arg(&key))?),
+        }
+        Ok(Login {
+            public_key: bare_key(&run(Command::new("ssh-keygen")
+                .args(["-y", "-P", "", "-f"])
+                .arg(&key))?)?,
+            private_key: bounded_read::read(&key, bounded_read::Limit::CREDENTIAL)
+                .context("cannot create a key")?,
+            host_keys: host_keys.into_iter().collect(),
+            forced_command,
+        })
+    }
+
+    /// Sets `f`, `gate` and `key`, and writes the other keys to `$f.new`.
+    fn prelude(&self) -> String {
+        let (key, id) = (
+            quoted(&format!("{} {HOST_ALIAS}", self.public_key)),
+            fnv1a(self.public_key.as_bytes()),
+        );
+        format!(
+            "set -e; umask 077; cd; mkdir -p .ssh; f=.ssh/authorized_keys gate=.ssh/{HOST_ALIAS}-{id:016x} key={key}\n\
+             touch $f; grep -vF \"$key\" $f >$f.new || [ $? = 1 ]\n"
+        )
+    }
+
+    fn revoke_script(&self) -> String {
+        self.prelude() + "cmp -s $f.new $f || mv $f.new $f; rm -f $f.new $gate $gate.dirs\n"
+    }
+
+    /// The key keeps its earlier directories, so that a rollback finds them usable.
+    fn authorize_script(&self, dir: &str) -> String {
+        let (install, options) = match &self.forced_command {
+            Some(script) => (
+                format!(
+                    "printf %s {} >$gate.new; mv $gate.new $gate\n\
+                     grep -qsxF -e {dir} $gate.dirs || printf '%s\\n' {dir} >>$gate.dirs\n",
+                    quoted(script),
+                    dir = quoted(dir)
+                ),
+                r#"restrict,command=\"sh $gate\""#,
+            ),
+            None => (String::new(), "restrict"),
+        };
+        // A file that may be a link is replaced only if it has an older line for this key.
+        format!(
+            "{}{install}line=\"{options} $key\"; grep -qxF \"$line\" $f || {{\n\
+             ! grep -qF \"$key\" $f || mv $f.new $f; printf '\\n%s\\n' \"$line\" >>$f\n}}; rm -f $f.new\n",
+            self.prelude()
+        )
+    }
+}
+
+fn paths(resource: &Resource) -> Result<[(&'static str, String); 3]> {
+    let literal = |path: &Path| {
+        let text = path
+            .to_str()
+            .filter(|text| is_literal(text))
+            .map(str::to_owned);
+        text.ok_or_else(|| {
+            usage(format!("{} has special characters", path.display()))
+                .remedy("write the backup settings by hand")
+        })
+    };
+    let store = literal(&resource.mount)?;
+    // In the lxcpath, only a name with a dot cannot be a container's.
+    let dot =
+        if node_ops::paths::resolve_outside(&resource.lxcpath, &resource.mount) == resource.mount {
+            "."
+        } else {
+            ""
+        };
+    Ok([
+        ("STORE", store.clone()),
+        ("LXCPATH", literal(&resource.lxcpath)?),
+        ("SNAPSHOTS", format!("{store}/{dot}backups")),
+    ])
+}
+
+/// Gives a new store the settings of `model`. Returns the timers to enable.
+pub(crate) fn inherit(
+    plan: &mut Plan<'_>,
+    change: &mut Change<'_>,
+    model: &Resource,
+    name: &str,
+) -> Result<BTreeSet<String>> {
+    let placement = change.local().placement()?;
+    let (resource, path) = (placement.resource(name)?, backup_settings(name));
+    let is_scheduled = |change: &&mut NodeChange<'_>| {
+        backup_timers(&model.name)
+            .iter()
+            .any(|timer| change.node.has_enabled(timer))
+    };
+    let mut inherited = BTreeSet::new();
+    for node in change.nodes.iter_mut().filter(is_scheduled) {
+        let text = node
+            .file(backup_settings(&model.name))
+            .map(NamedFile::text)
+            .unwrap_or_default();
+        let [old, new] = [&model.name, name].map(|name| format!("/{name} --files"));
+        let Some(target) = value_in(&text, "TARGET").filter(|target| target.contains(&old)) else {
+            let problem = format!(
+                "the backup settings of {} cannot be adapted to it, so it gets no backups",
+                model.name
+            );
+            plan.finding(Finding::warning(
+                Code::RequirementMissing,
+                name,
+                problem,
+                "run `failover enable backups --to ...` afterwards",
+            ));
+            continue;
+        };
+        if node.file(&path).is_none() {
+            let mut values = Vec::from(paths(resource)?);
+            values.extend([
+                ("CONTAINERS", String::new()),
+                ("TARGET", target.replacen(&old, &new, 1)),
+            ]);
+            node.write(&path, Some(NamedFile::private(with_values(&text, &values))));
+        }
+        inherited = backup_timers(name);
+    }
+    Ok(inherited)
+}
+
+impl EnableBackups {
+    /// Backs up to `target`.
+    #[must_use]
+    pub fn new(target: BackupTarget) -> Self {
+        EnableBackups {
+            target,
+            install_key: true,
+        }
+    }
+
+    /// Logs in to the backup host, and plans the change. It is rolled back unless each node can write there.
+    ///
+    /// # Errors
+    ///
+    /// If the target is in a store, or a node cannot be inspected.
+    pub fn plan<'a>(&self, hosts: &'a Hosts) -> Result<Plan<'a>> {
+        let mut survey = Survey::take(hosts)?;
+        survey.read_named(hosts, [])?;
+        let present = survey
+            .nodes
+            .iter()
+            .find_map(|node| node.named.get(BACKUP_KEY));
+        let host = self.target.host.as_ref().filter(|_| self.install_key);
+        let nodes = survey.data_nodes();
+        let is_ready = |node: &&NodeSurvey| node.revision >= 2 && node.inventory.has_backup;
+        let asked = nodes
+            .first()
+            .filter(|_| host.is_some() && nodes.iter().all(is_ready));
+        let forced_command = asked
+            .map(|node| hosts.get(&node.name)?.call(&Call::ForcedCommand))
+            .transpose()?;
+        let login = host.map(|host| {
+            Login::prepare(hosts, host, present, forced_command)
+                .map_err(|e| refusal(Code::MachineUnusable, host, &e))
+        });
+        self.plan_from(&survey, login)?.bound(hosts)
+    }
+
+    fn ssh(&self) -> Option<String> {
+        let login = format!(
+            " -i {BACKUP_KEY} -o IdentitiesOnly=yes -o UserKnownHostsFile={BACKUP_HOST_KEYS} -o HostKeyAlias={HOST_ALIAS}"
+        );
+        Some(format!(
+            "ssh -o BatchMode=yes{} {}",
+            if self.install_key { &login } else { "" },
+            self.target.host.as_ref()?
+        ))
+    }
+
+    /// An existing file keeps everything but the place of its target.
+    fn settings(&self, resource: &Resource, present: Option<String>) -> Result<String> {
+        let via = self
+            .ssh()
+            .map(|ssh| format!(" --via '{ssh}'"))
+            .unwrap_or_default();
+        let old = present.as_deref().and_then(|text| value_in(text, "TARGET"));
+        let options = match old.filter(|old| !old.trim_matches(['"', '\'', ' ']).is_empty()) {
+            None => " --target-policy 'min 2d, 14d 8w 12m *y'".to_owned(),
+            Some(old) => other_options(old).ok_or_else(|| {
+                let path = backup_settings(&resource.name);
+                usage(format!(
+                    "the quotes of TARGET in {} are too intricate to keep",
+                    path.display()
+                ))
+                .remedy("put it in double quotes, with only single quotes inside")
+            })?,
+        };
+        let (dir, name) = (&self.target.dir, &resource.name);
+        let target = (
+            "TARGET",
+            format!("\"--to {dir}/{name} --files{via}{options}\""),
+        );
+        if let Some(text) = &present {
+            return Ok(with_values(text, &[target]));
+        }
+        let mut values = Vec::from(paths(resource)?);
+        values.extend([target, ("POLICY", "\"min 2d, 14d\"".into())]);
+        Ok(with_values(
+            "# Written by `failover enable`: see ha-failover-backup(5). After an edit, run `failover apply`.",
+            &values,
+        ))
+    }
+
+    pub(crate) fn plan_from(
+        &self,
+        survey: &Survey,
+        login: Option<Result<Login, Finding>>,
+    ) -> Result<Plan<'static>> {
+        let (mut plan, mut change) = begin("enable backups", survey, None);
+        let (nodes, resources) = (survey.data_nodes(), change.local().placement()?.resources);
+        nodes.iter().for_each(|node| {
+            plan.require_package(node, "ha-failover-backup", node.inventory.has_backup)
+        });
+        let login = login.and_then(|login| login.map_err(|finding| plan.finding(finding)).ok());
+        if self.target.host.is_none() {
+            let dir = node_ops::paths::resolve(Path::new(&self.target.dir));
+            if let Some(store) = resources
+                .iter()
+                .find(|resource| dir.starts_with(&resource.mount))
+            {
+                return Err(
+                    usage(format!("{} is in the store {}", dir.display(), store.name))
+                        .remedy("name another disk or host"),
+                );
+            }
+            let problem =
+                "each node writes to its own directory, so the backups stay in the cluster";
+            plan.finding(Finding::warning(
+                Code::WeakPromise,
+                &self.target.dir,
+                problem,
+                "mount another machine's disk there, or use HOST:/DIR",
+            ));
+        }
+        if plan.is_refused() {
+            return Ok(plan);
+        }
+        let is_confined = login.as_ref().is_some_and(|it| it.forced_command.is_some());
+        if let Some((host, login)) = self.target.host.as_ref().zip(login) {
+            if login.forced_command.is_none() {
+                let problem = "a node runs release 0.2.2, so the key gets a shell there";
+                plan.finding(Finding::warning(
+                    Code::WeakPromise,
+                    host,
+                    problem,
+                    "repeat the command after the upgrade",
+                ));
+            }
+            let authorize = Action::Script(
+                Machine::Other(host.clone()),
+                login.authorize_script(&self.target.dir),
+            );
+            if survey
+                .nodes
+                .iter()
+                .all(|node| node.named.get(BACKUP_KEY).is_none())
+            {
+                let revoke = Action::Script(Machine::Other(host.clone()), login.revoke_script());
+                plan.undo(host, "revoke-key", "revoke the nodes' backup key", revoke);
+            }
+            plan.act(
+                host,
+                "authorize-key",
+                "authorize the nodes' backup key",
+                authorize,
+            );
+            let known = String::from_iter(
+                login
+                    .host_keys
+                    .iter()
+                    .map(|key| format!("{HOST_ALIAS} {key}\n")),
+            );
+            change.write(BACKUP_KEY, Some(NamedFile::private(login.private_key)));
+            change.write(BACKUP_HOST_KEYS, Some(NamedFile::private(known)));
+        }
+        for node in &mut change.nodes {
+            for resource in resources
+                .iter()
+                .filter(|resource| resource.has_data(&node.node.name))
+            {
+                let path = backup_settings(&resource.name);
+                let text = self.settings(resource, node.file(&path).map(NamedFile::text))?;
+                node.write(path, Some(NamedFile::private(text)));
+            }
+        }
+        change.add_with(&mut plan, Activation::Deferred, &|plan, stage| {
+            for node in nodes.iter().filter(|_| stage == Stage::Installed) {
+                let ssh = self.ssh().unwrap_or_default();
+                let ssh = ssh.split_whitespace().map(str::to_owned).collect();
+                let dir = format!("{}/", self.target.dir);
+                let call = match is_confined {
+                    true => Call::ProbeTarget { ssh, dir },
+                    false => Call::TestTarget { ssh, dir },
+                };
+                plan.call(
+                    &node.name,
+                    "test-target",
+                    "write a file to the target",
+                    call,
+                );
+            }
+        });
+        for node in &nodes {
+            let own = resources
+                .iter()
+                .filter(|resource| resource.has_data(&node.name));
+            plan.enable_units(
+                node,
+                own.flat_map(|resource| backup_timers(&resource.name))
+                    .collect(),
+            );
+        }
+        for Resource { name, .. } in &resources {
+            match survey.active(name) {
+                Some((active, _)) => plan.act(
+                    &active.name,
+                    "back-up",
+                    format!("take the first backup of {name}"),
+                    Action::BackUp {
+                        resource: name.clone(),
+                    },
+                ),
+                None => plan.finding(Finding::error(
+                    Code::NobodyServes,
+                    name,
+                    "it has no active node, so it cannot be backed up",
+                    "start it first",
+                )),
+            }
+        }
+        Ok(plan)
+    }
+}

@@ -1,0 +1,147 @@
+//! Checks and steps that several planners share.
+
+use std::collections::BTreeSet;
+
+use ha_failover::{Code, Finding};
+
+use crate::action::Action;
+use crate::plan::Plan;
+use crate::planners::survey::{NodeSurvey, Survey};
+use crate::protocol::Call;
+
+impl Plan<'_> {
+    pub(crate) fn require_all_nodes(&mut self, survey: &Survey) {
+        survey
+            .unreachable
+            .values()
+            .for_each(|finding| self.finding(finding.clone()));
+    }
+
+    /// Checks that a node has the software to run a store.
+    pub(crate) fn require_software(&mut self, node: &NodeSurvey) {
+        for what in &node.inventory.missing {
+            self.finding(Finding::error(
+                Code::ProgramMissing,
+                &node.name,
+                format!("it lacks {what}"),
+                "install it",
+            ));
+        }
+    }
+
+    /// Refuses a node with release 0.2.1, which cannot do `what`.
+    pub(crate) fn require_upgraded(&mut self, node: &NodeSurvey, what: &str) {
+        self.require_revision(node, 1, what);
+    }
+
+    /// The same for a node whose protocol is older than `revision`.
+    pub(crate) fn require_revision(&mut self, node: &NodeSurvey, revision: u32, what: &str) {
+        if node.revision < revision {
+            let evidence = format!(
+                "it runs release 0.2.{}, which cannot {what}",
+                node.revision + 1
+            );
+            self.finding(Finding::error(
+                Code::RequirementMissing,
+                &node.name,
+                evidence,
+                "upgrade it first",
+            ));
+        }
+    }
+
+    pub(crate) fn exchange_keys(&mut self, survey: &Survey) {
+        let text = "install restricted peer keys and host keys on all nodes";
+        self.act(
+            &survey.local().name,
+            "exchange-keys",
+            text,
+            Action::ExchangeKeys,
+        );
+    }
+
+    pub(crate) fn join(&mut self, resource: &str, active: &str, target: &str) {
+        let text = format!("create the metadata of {resource}, attach and connect");
+        self.act(
+            target,
+            "prepare",
+            text,
+            Action::Join {
+                resource: resource.to_owned(),
+                active: active.to_owned(),
+            },
+        );
+    }
+
+    pub(crate) fn reload_agent(&mut self, resource: &str, node: &str, text: &str) {
+        self.act(
+            node,
+            "reload-agent",
+            text,
+            Action::Call(Call::ReloadAgent {
+                resource: resource.to_owned(),
+            }),
+        );
+    }
+
+    pub(crate) fn enable_units(&mut self, node: &NodeSurvey, units: BTreeSet<String>) {
+        if node.inventory.units.is_none() {
+            self.finding(Finding::warning(
+                Code::NotAtBoot,
+                &node.name,
+                "systemd is not running, so no unit is enabled",
+                "run `failover boot` at boot, and start failover-agent if the placement uses it",
+            ));
+        } else if !units.is_empty() {
+            let text = format!("enable {}", Vec::from_iter(units.clone()).join(", "));
+            self.act(
+                &node.name,
+                "enable-units",
+                text,
+                Action::Call(Call::EnableUnits(units)),
+            );
+        }
+    }
+
+    /// Disables those of the units that are enabled.
+    pub(crate) fn disable_units(
+        &mut self,
+        node: &NodeSurvey,
+        units: impl IntoIterator<Item = String>,
+    ) {
+        let units = BTreeSet::from_iter(units.into_iter().filter(|unit| node.has_enabled(unit)));
+        if !units.is_empty() {
+            let text = format!(
+                "stop and disable {}",
+                Vec::from_iter(units.clone()).join(", ")
+            );
+            self.call(&node.name, "disable-units", text, Call::DisableUnits(units));
+        }
+    }
+
+    pub(crate) fn call(&mut self, node: &str, name: &str, text: impl Into<String>, call: Call) {
+        self.act(node, name, text, Action::Call(call));
+    }
+
+    pub(crate) fn wait_sync(&mut self, resource: &str, source: &str, target: &str) {
+        let text = format!("wait until its replica of {resource} is in sync");
+        self.act(
+            target,
+            "wait-sync",
+            text,
+            Action::WaitSync {
+                resource: resource.to_owned(),
+                source: source.to_owned(),
+            },
+        );
+    }
+
+    pub(crate) fn preflight(&mut self, node: &str) {
+        self.act(
+            node,
+            "preflight",
+            "run the preflight checks",
+            Action::Call(Call::Preflight),
+        );
+    }
+}

@@ -1,0 +1,200 @@
+//! Runs the program `backup`, which is in a package of its own.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use confined_fs::Dir;
+use ha_failover::backups::Recorder;
+use ha_failover::{Resource, Result, exit};
+use node_ops::program::{self, Ended, Ran};
+use serde::de::DeserializeOwned;
+
+use super::container::{RESTORED, UNFINISHED};
+use super::local::Local;
+use super::services;
+use crate::base::error::{Context, failed};
+use crate::base::ssh::quoted;
+use crate::base::system;
+use crate::model::backup_program::{Backup, Place, Request, Restored, Selection};
+use crate::model::named::BACKUP_JOBS;
+use crate::protocol::{BACKUP_TIMEOUT, Restorable};
+
+/// In the store's top directory.
+const FORMER_CONFIGURATION: &str = ".ha-failover/former-configuration.txt";
+const LOOK_TIMEOUT: Duration = Duration::from_secs(120);
+const ALLOW_WRITES: &str =
+    "each node must reach the target without a prompt, and be allowed to write there";
+
+pub(super) fn command(local: &Local) -> Command {
+    Command::new(local.program.with_file_name("backup"))
+}
+
+fn status(ran: &Ran) -> Option<u8> {
+    match ran.ended {
+        Ended::Status(status) => status.code().and_then(|code| u8::try_from(code).ok()),
+        _ => None,
+    }
+}
+
+fn reason(ran: &Ran) -> &str {
+    Some(ran.said.trim_start_matches("backup: "))
+        .filter(|said| !said.is_empty())
+        .unwrap_or("it was ended")
+}
+
+fn ask<T: DeserializeOwned>(local: &Local, request: &Request) -> Result<T> {
+    let input = serde_json::to_vec(request).context("cannot encode a request")?;
+    let (ran, output) = program::run_as_filter(command(local).arg("admin"), &input, BACKUP_TIMEOUT)
+        .context("cannot run backup")
+        .map_err(|e| e.remedy("install the package ha-failover-backup"))?;
+    if status(&ran) != Some(exit::DONE) {
+        return Err(failed(reason(&ran)));
+    }
+    serde_json::from_slice(&output).context("invalid reply of backup")
+}
+
+pub(super) fn forced_command(local: &Local) -> Result<String> {
+    ask(local, &Request::ForcedCommand)
+}
+
+/// `dir` ends in a slash.
+pub(super) fn test_target(ssh: &[String], dir: &str) -> Result<()> {
+    let dir = quoted(dir);
+    let script = format!("umask 077 && mkdir -p {dir} && : >{dir}.test$$ && rm {dir}.test$$");
+    let written = match ssh.split_first() {
+        Some((program, arguments)) => {
+            system::run(Command::new(program).args(arguments).arg(script))
+        }
+        None => system::run_script(&script),
+    };
+    written.map(drop).map_err(|e| e.remedy(ALLOW_WRITES))
+}
+
+/// The same through the forced command, which runs no script.
+pub(super) fn probe_target(local: &Local, ssh: Vec<String>, dir: &str) -> Result<()> {
+    let place = Place::Directory(format!("{dir}store").into(), ssh);
+    ask(local, &Request::Probe(place)).map_err(|e| e.remedy(ALLOW_WRITES))
+}
+
+/// Returns what the backup lacks.
+pub(super) fn back_up(local: &Local, resource: &str) -> Result<Vec<String>> {
+    for job in ["snapshot", "send"] {
+        let ran = program::run(command(local).args(["run", job, resource]), BACKUP_TIMEOUT)
+            .context("cannot run backup")?;
+        if !matches!(status(&ran), Some(exit::DONE | exit::INCOMPLETE)) {
+            return Err(failed(format!(
+                "`backup run {job} {resource}` failed: {}",
+                reason(&ran)
+            )));
+        }
+    }
+    let (cluster, mut omitted) = (local.cluster()?, Vec::new());
+    let all = ha_failover::backups::containers(cluster.placement().resource(resource)?);
+    for backup in all.iter().filter(|it| it.settings == resource) {
+        omitted.extend(backup.problem(resource, cluster.name()));
+        let outside = backup.newest.iter().flat_map(|it| &it.outside);
+        omitted.extend(
+            outside.map(|it| format!("{}: {it}, which is not in the store", backup.container)),
+        );
+    }
+    Ok(omitted)
+}
+
+/// Has the store's record show what the target holds now. Returns why that has failed.
+pub(super) fn look_at_target(local: &Local, settings: &str) -> Option<String> {
+    match program::run(
+        command(local).args(["status", "--settings", settings]),
+        LOOK_TIMEOUT,
+    ) {
+        Ok(ran) => status(&ran)
+            .is_none()
+            .then(|| "it does not answer".to_owned()),
+        Err(error) => Some(format!("cannot run backup: {error}")),
+    }
+}
+
+pub(super) fn forget(local: &Local, resource: &str) -> Result<()> {
+    let cluster = local.cluster()?;
+    let mount = &cluster.placement().resource(resource)?.mount;
+    // A job that is running would record its result afterwards.
+    services::disable(
+        &BACKUP_JOBS
+            .map(|job| format!("ha-failover-backup-{job}@{resource}.service"))
+            .into(),
+    )?;
+    BACKUP_JOBS
+        .iter()
+        .try_for_each(|job| Recorder::new(mount, resource, job, Duration::ZERO).forget())
+}
+
+pub(super) fn find(local: &Local, resource: &str, selection: Selection) -> Result<Vec<Restorable>> {
+    let cluster = local.cluster()?;
+    let Resource { lxcpath, mount, .. } = cluster.placement().resource(resource)?;
+    let restorable = |backup: Backup| {
+        let home = lxcpath.join(&backup.container);
+        Restorable {
+            has_failed: failure_marker(mount, &backup.container).exists(),
+            exists: home.symlink_metadata().is_ok(),
+            is_unfinished: [UNFINISHED, RESTORED]
+                .iter()
+                .all(|it| home.join(it).exists()),
+            backup,
+        }
+    };
+    let all: Vec<Backup> = ask(local, &Request::Describe(selection))?;
+    Ok(all.into_iter().map(restorable).collect())
+}
+
+/// Exists after a failed restore of a container that the store lacks.
+fn failure_marker(mount: &Path, container: &str) -> PathBuf {
+    mount.join(format!(".ha-failover/restore-failed.{container}"))
+}
+
+/// Returns remarks.
+pub(super) fn restore(local: &Local, resource: &str, selection: Selection) -> Result<Vec<String>> {
+    let node = local.cluster()?.node(resource)?;
+    let [name] = &selection.containers[..] else {
+        return Err(failed("a restore needs one container"));
+    };
+    // No agent may start it before all nodes know it.
+    node.keep_stopped(name)
+        .context("cannot write to the store")?;
+    let lxcpath = &node.resource().lxcpath;
+    let (marker, is_new) = (
+        failure_marker(&node.resource().mount, name),
+        !lxcpath.join(name).exists(),
+    );
+    let restored: Restored = ask(local, &Request::Restore(selection.clone(), lxcpath.clone())).map_err(|error| {
+        match is_new && node_ops::files::replace(&marker, b"").is_ok() {
+            true => error.remedy(format!("`failover restore {resource}` now goes on with the other containers; `--snapshot TIME` selects an older backup")),
+            false => error,
+        }
+    })?;
+    // It rarely exists.
+    let _ = std::fs::remove_file(marker);
+    let mark = |home: Dir| {
+        home.replace(RESTORED, b"", 0o600, None)?;
+        home.replace(
+            UNFINISHED,
+            restored.omitted.join("\n").as_bytes(),
+            0o600,
+            None,
+        )
+    };
+    Dir::open(lxcpath.join(name))
+        .and_then(mark)
+        .context("cannot write to the store")?;
+    Ok(restored.notes)
+}
+
+pub(super) fn keep_configuration(local: &Local, resource: &str, text: &str) -> Result<Vec<String>> {
+    let path = local
+        .cluster()?
+        .placement()
+        .resource(resource)?
+        .mount
+        .join(Path::new(FORMER_CONFIGURATION));
+    node_ops::files::replace(&path, text.as_bytes()).context("cannot write to the store")?;
+    Ok(vec![format!("it is in {}", path.display())])
+}

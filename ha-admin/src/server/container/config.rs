@@ -1,0 +1,184 @@
+//! Generates a container's LXC configuration.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use bounded_read::Limit;
+use ha_failover::{Code, Finding, Result};
+use lxc_rs::{ConfigFile, LxcPath};
+
+use crate::base::error::failed;
+use crate::model::blueprint::{ContainerNetwork, ContainerSource, CreateContainer};
+
+const COMMON: &str = "/usr/share/lxc/config/common.conf";
+const USERNS: &str = "/usr/share/lxc/config/userns.conf";
+const ID_COUNT: u32 = 65_536;
+/// Used where nothing restricts root to the ranges in /etc/subuid.
+const DEFAULT_FIRST_ID: u32 = 1_000_000;
+/// Keys that are not taken from the host's defaults or from a template.
+const REPLACED: [&str; 3] = ["lxc.net", "lxc.idmap", "lxc.start.auto"];
+
+/// Combines the host's defaults, what liblxc or the template has `written`, and the options.
+pub(super) fn generate(new: &CreateContainer, written: ConfigFile) -> Result<ConfigFile> {
+    let defaults = lxc_rs::global_config_item("lxc.default_config")
+        .ok()
+        .flatten();
+    let defaults = defaults
+        .and_then(|path| ConfigFile::read(path).ok())
+        .unwrap_or_default();
+    let mut text = new.signature();
+    // Comments are dropped, because liblxc repeats the template's arguments in them.
+    for (file, item) in [&defaults, &written]
+        .into_iter()
+        .flat_map(|file| file.items().map(move |item| (file, item)))
+    {
+        let line = file.line(item.line).unwrap_or_default();
+        // liblxc starts a template's configuration with the defaults.
+        let is_repeated = std::ptr::eq(file, &written)
+            && defaults
+                .items()
+                .any(|d| (&d.key, &d.value) == (&item.key, &item.value));
+        if !is_repeated && !REPLACED.iter().any(|prefix| item.key.starts_with(prefix)) {
+            text.extend([line.trim(), "\n"]);
+        }
+    }
+    let mut config = ConfigFile::parse(text.as_bytes());
+    if !matches!(new.source, ContainerSource::Template { .. }) && !include(&mut config, COMMON) {
+        config.append("lxc.mount.auto", "cgroup:mixed proc:mixed sys:mixed");
+        config.append("lxc.pty.max", "1024");
+    }
+    if new.unprivileged {
+        let (user, group) = first_ids().ok_or_else(|| failed("root has no subordinate IDs"))?;
+        include(&mut config, USERNS);
+        config.append("lxc.idmap", format!("u 0 {user} {ID_COUNT}"));
+        config.append("lxc.idmap", format!("g 0 {group} {ID_COUNT}"));
+    }
+    match &new.network {
+        Some(network) => add_network(&mut config, network),
+        None => config.append("lxc.net.0.type", "empty"),
+    }
+    for (key, value) in &new.converted {
+        config.append(key, value);
+    }
+    if needs_sigterm(&ConfigFile::parse(new.extra_config.as_bytes())) {
+        config.append("lxc.signal.halt", "SIGTERM");
+    }
+    Ok(ConfigFile::parse(
+        &[&config.to_bytes(), new.extra_config.as_bytes()].concat(),
+    ))
+}
+
+/// Whether the container runs an application instead of an init system. As process 1, that would ignore LXC's SIGPWR.
+fn needs_sigterm(extra: &ConfigFile) -> bool {
+    let is_init =
+        |word: &str| word.ends_with("/init") || word == "init" || word.ends_with("systemd");
+    let command = extra.get("lxc.init.cmd").map(|it| it.to_string_lossy());
+    command.is_some_and(|it| !it.split_whitespace().any(is_init))
+}
+
+fn include(config: &mut ConfigFile, file: &str) -> bool {
+    let exists = Path::new(file).exists();
+    if exists {
+        config.append("lxc.include", file);
+    }
+    exists
+}
+
+fn add_network(config: &mut ConfigFile, network: &ContainerNetwork) {
+    let mut set = |key: &str, value: &str| config.append(&format!("lxc.net.0.{key}"), value);
+    let family = |ip: &IpAddr| if ip.is_ipv4() { "ipv4" } else { "ipv6" };
+    set("type", "veth");
+    set("name", "eth0");
+    set("flags", "up");
+    network.bridge.iter().for_each(|bridge| set("link", bridge));
+    network
+        .mac
+        .iter()
+        .for_each(|mac| set("hwaddr", &mac.to_string()));
+    for address in &network.addresses {
+        set(
+            &format!("{}.address", family(&address.ip)),
+            &address.to_string(),
+        );
+    }
+    for gateway in &network.gateways {
+        set(
+            &format!("{}.gateway", family(gateway)),
+            &gateway.to_string(),
+        );
+    }
+}
+
+/// Checks the user's settings.
+pub(super) fn check_extra(lxcpath: &LxcPath, text: &str) -> Vec<Finding> {
+    let problem = |line: &str| match line.split_once('=').map(|(key, _)| key.trim()) {
+        _ if line.is_empty() || line.starts_with('#') => None,
+        None => Some("it is not `key = value`"),
+        Some(key) if key.starts_with("lxc.rootfs") || key == "lxc.ephemeral" => {
+            Some("the root file system is always a permanent subvolume of the store")
+        }
+        Some(_) => None,
+    };
+    let own = text
+        .lines()
+        .zip(1..)
+        .filter_map(|(line, number)| Some(format!("line {number}: {}", problem(line.trim())?)));
+    let rejected = ConfigFile::parse(text.as_bytes()).check(lxcpath);
+    own.chain(rejected.iter().map(ToString::to_string))
+        .map(|what| {
+            Finding::error(
+                Code::ContainerConfig,
+                "--config",
+                what,
+                "correct or remove the line",
+            )
+        })
+        .chain(ineffective_limits(text))
+        .collect()
+}
+
+/// liblxc ignores the limits of cgroup v1 on a host with v2.
+fn ineffective_limits(text: &str) -> Vec<Finding> {
+    let config = ConfigFile::parse(text.as_bytes());
+    let is_unified = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
+    let is_limit = |key: &str| {
+        let controllers = ["blkio", "cpu", "cpuset", "hugetlb", "memory", "pids"];
+        matches!(Vec::from_iter(key.split('.'))[..], ["lxc", "cgroup", it, _, ..] if controllers.contains(&it))
+    };
+    let ignored = config
+        .items()
+        .filter(|item| is_unified && is_limit(item.key));
+    let warning = |key: &str| {
+        let what = format!("{key} has no effect, because this host has cgroup v2");
+        Finding::warning(
+            Code::ContainerConfig,
+            "--config",
+            what,
+            "use `lxc.cgroup2.`, as in lxc.cgroup2.memory.max",
+        )
+    };
+    ignored.map(|item| warning(item.key)).collect()
+}
+
+/// The first user and group ID that root may map.
+pub(super) fn first_ids() -> Option<(u32, u32)> {
+    let first = |kind: char| {
+        let table = bounded_read::read_to_string(format!("/etc/sub{kind}id"), Limit::CONFIG)
+            .unwrap_or_default();
+        let enforced = Path::new(&format!("/usr/bin/new{kind}idmap")).exists();
+        table
+            .lines()
+            .find_map(root_range)
+            .or((!enforced).then_some(DEFAULT_FIRST_ID))
+    };
+    first('u').zip(first('g'))
+}
+
+fn root_range(line: &str) -> Option<u32> {
+    match line.trim().split(':').collect::<Vec<_>>()[..] {
+        ["root" | "0", first, count] if count.parse().is_ok_and(|count: u32| count >= ID_COUNT) => {
+            first.parse().ok().filter(|first| *first > 0)
+        }
+        _ => None,
+    }
+}

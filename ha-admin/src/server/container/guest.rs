@@ -1,0 +1,115 @@
+//! Adapts the files inside a new container.
+
+use std::io::ErrorKind;
+
+use confined_fs::Dir;
+use ha_container::identity;
+use ha_failover::Result;
+use lxc_rs::ConfigFile;
+
+use crate::base::error::{Context, failed};
+use crate::model::blueprint::{ContainerNetwork, ContainerSource, CreateContainer};
+
+/// Whether the source has systemd. Of a template that is a guess.
+pub(super) fn has_systemd(new: &CreateContainer) -> bool {
+    const PROGRAM: &str = "lib/systemd/systemd";
+    const OTHERS: [&str; 7] = [
+        "busybox",
+        "alpine",
+        "devuan",
+        "voidlinux",
+        "openwrt",
+        "oci",
+        "sshd",
+    ];
+    let found = match &new.source {
+        ContainerSource::Template { name, arguments } => {
+            !name.starts_with('/')
+                && !arguments
+                    .iter()
+                    .chain([name])
+                    .any(|word| OTHERS.iter().any(|other| word.ends_with(other)))
+        }
+        ContainerSource::Directory(path) => Dir::open(path).is_ok_and(|root| {
+            root.inode(PROGRAM)
+                .or_else(|_| root.inode(format!("usr/{PROGRAM}")))
+                .is_ok()
+        }),
+        ContainerSource::Archive(path) => {
+            let mut tar = std::process::Command::new("tar");
+            tar.args([
+                "--list",
+                "--force-local",
+                "--wildcards",
+                "--occurrence",
+                "--file",
+            ])
+            .arg(path);
+            crate::base::system::run(tar.arg(format!("*{PROGRAM}"))).is_ok()
+        }
+    };
+    found && !new.extra_config.contains("lxc.init.cmd")
+}
+
+pub(super) fn customize(root: &Dir, new: &CreateContainer, config: &ConfigFile) -> Result<()> {
+    // /sbin is a link to one of the others on many systems.
+    let is_link = root
+        .inode("sbin")
+        .is_ok_and(|sbin| sbin.metadata().is_symlink());
+    let places = ["sbin/init", "usr/sbin/init", "usr/bin/init", "bin/init"];
+    let has_init = places[..if is_link { 4 } else { 2 }]
+        .iter()
+        .any(|path| root.inode(path).is_ok());
+    if !has_init && config.get("lxc.init.cmd").is_none() {
+        return Err(failed(format!("{} has no /sbin/init", new.source))
+            .remedy("the root file system must be at its top level; set `lxc.init.cmd` with --config to run another program"));
+    }
+    adapt(root, new).context(format!("cannot adapt the files of container {}", new.name))
+}
+
+fn adapt(root: &Dir, new: &CreateContainer) -> ha_container::Result<()> {
+    // A system that is imported under its own name stays the same one.
+    if !matches!(new.source, ContainerSource::Template { .. })
+        && !identity::is_named(root, &new.name)?
+    {
+        identity::renew_system(root, &new.name)?;
+        if !identity::is_named(root, &new.name)? {
+            write(root, "etc", "hostname", &format!("{}\n", new.name))?;
+        }
+    }
+    match &new.network {
+        Some(network) if !network.addresses.is_empty() => Ok(write(
+            root,
+            "etc/systemd/network",
+            "00-eth0.network",
+            &networkd(network),
+        )?),
+        _ => Ok(()),
+    }
+}
+
+/// Images run systemd-networkd with DHCP, which would remove the addresses that LXC has set.
+fn networkd(network: &ContainerNetwork) -> String {
+    let mut text = String::from("[Match]\nName=eth0\n\n[Network]\n");
+    text.extend(
+        network
+            .addresses
+            .iter()
+            .map(|address| format!("Address={address}\n")),
+    );
+    text.extend(
+        network
+            .gateways
+            .iter()
+            .map(|gateway| format!("\n[Route]\nGateway={gateway}\nGatewayOnLink=yes\n")),
+    );
+    text
+}
+
+/// Skips a directory that is missing or behind a symbolic link.
+fn write(root: &Dir, dir: &str, name: &str, text: &str) -> confined_fs::Result<()> {
+    match root.dir(dir) {
+        Err(error) if error.is_obstructed() || error.kind() == ErrorKind::NotFound => Ok(()),
+        dir => dir?.replace(name, text.as_bytes(), 0o644, None),
+    }
+}

@@ -1,0 +1,72 @@
+//! Runs the steps of a move with the program `backup`.
+
+use ha_failover::Result;
+
+use super::backups::command;
+use super::local::{Local, when_unlocked};
+use super::suspension::SuspensionWatch;
+use super::transfer::{Program, Transfer};
+use crate::base::error::{Context, failed};
+use crate::model::backup_program::{Move, MoveState, MoveStep, Request};
+
+pub(super) fn inspect(local: &Local, what: Box<Move>, step: MoveStep) -> Result<MoveState> {
+    start(local, what, step)?.reply()
+}
+
+pub(super) fn perform(local: &mut Local, what: Box<Move>, step: MoveStep) -> Result<()> {
+    // A transfer that has failed on the other node may still be waiting here.
+    local.transfer = Transfer::default();
+    let (name, resource) = (what.container.clone(), store_of(&what, &step));
+    let (node, mut watch) = (
+        local.cluster()?.node(resource)?,
+        SuspensionWatch::new(local.cluster()?.node(resource)?),
+    );
+    let _lock = match step {
+        MoveStep::Retire => {
+            // No operation may start the container between the last check and its retirement.
+            let lock = when_unlocked(|| node.lock(&format!("move-container {name}")))?;
+            let started =
+                format!("container {name} was started during its move, and stays in its store");
+            watch.run(move || {
+                node.kept_stopped(&name)
+                    .then_some(())
+                    .ok_or(failed(started))
+            })?;
+            Some(lock)
+        }
+        MoveStep::Place => watch.run(move || {
+            // No agent may start it before all nodes know it.
+            if !node.resource().lxcpath.join(&name).exists() {
+                let marked = node.keep_stopped(&name);
+                marked.context("cannot write to the store")?;
+            }
+            Ok(None)
+        })?,
+        _ => None,
+    };
+    start(local, what, step)?.reply()
+}
+
+/// The resource in which a step works.
+fn store_of<'m>(what: &'m Move, step: &MoveStep) -> &'m str {
+    use MoveStep::{CleanDestination, InspectDestination, Place, Receive};
+    match step {
+        InspectDestination(_) | Receive | Place | CleanDestination => &what.to.resource,
+        _ => &what.from.resource,
+    }
+}
+
+pub(super) fn open(local: &mut Local, what: Box<Move>, step: MoveStep) -> Result<()> {
+    let is_sender = matches!(step, MoveStep::Send(..));
+    let program = start(local, what, step)?;
+    match is_sender {
+        true => local.transfer.sender = Some(program),
+        false => local.transfer.receiver = Some(program),
+    }
+    Ok(())
+}
+
+fn start(local: &Local, what: Box<Move>, step: MoveStep) -> Result<Program> {
+    let watch = SuspensionWatch::new(local.cluster()?.node(store_of(&what, &step))?);
+    Program::start(command(local), watch, &Request::Move(what, step))
+}
