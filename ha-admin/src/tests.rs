@@ -1,5 +1,8 @@
 //! Table tests of the planners, on surveys without nodes.
-#![allow(clippy::unwrap_used, reason = "tests")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
+
+mod fake_cluster;
+mod faults;
 
 use std::collections::BTreeMap;
 

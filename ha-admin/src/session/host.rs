@@ -27,7 +27,22 @@ pub struct Host {
     pub(crate) revision: u32,
     /// Why its `ssh` entry in the placement did not work, if an earlier entry did.
     pub(crate) login_error: Option<String>,
-    session: Mutex<Session>,
+    transport: Mutex<Box<dyn Transport>>,
+}
+
+/// Carries requests to one node, and its replies back.
+pub(crate) trait Transport: std::fmt::Debug + Send {
+    /// Sends one line and waits for the reply. The session ends after the `timeout`, or once it is `cancelled`.
+    fn exchange(
+        &mut self,
+        node: &str,
+        request: &str,
+        timeout: Duration,
+        cancelled: &dyn Fn() -> bool,
+    ) -> Result<Vec<u8>>;
+
+    /// Whether a request got no reply in time, so that the node may still be working on it.
+    fn has_timed_out(&self) -> bool;
 }
 
 #[derive(Debug)]
@@ -139,6 +154,26 @@ impl Session {
     }
 }
 
+impl Transport for Session {
+    fn exchange(
+        &mut self,
+        node: &str,
+        request: &str,
+        timeout: Duration,
+        cancelled: &dyn Fn() -> bool,
+    ) -> Result<Vec<u8>> {
+        if let Some(stdin) = lock(&self.stdin).as_mut() {
+            // If the session has ended, `receive` reports why.
+            let _ = stdin.write_all(request.as_bytes());
+        }
+        self.receive(node, timeout, cancelled)
+    }
+
+    fn has_timed_out(&self) -> bool {
+        self.timed_out
+    }
+}
+
 impl Drop for Session {
     fn drop(&mut self) {
         self.close();
@@ -146,6 +181,21 @@ impl Drop for Session {
 }
 
 impl Host {
+    pub(crate) fn new(
+        name: &str,
+        destination: Option<String>,
+        revision: u32,
+        transport: impl Transport + 'static,
+    ) -> Self {
+        Host {
+            name: name.to_owned(),
+            destination,
+            revision,
+            login_error: None,
+            transport: Mutex::new(Box::new(transport)),
+        }
+    }
+
     pub(crate) fn open(name: &str, destination: Option<String>, command: Command) -> Result<Self> {
         let program = command.get_program().to_string_lossy().into_owned();
         let mut session =
@@ -175,13 +225,9 @@ impl Host {
                 "ssh logged in with the restricted peer key, which cannot change the configuration",
                 "use your own login: forward your agent, or add --ssh-option IdentityFile=KEY",
             ),
-            Some(VERSION) if drbd_conf::same_host(name, &greeting.node) => Ok(Host {
-                name: name.to_owned(),
-                destination,
-                revision: greeting.revision,
-                login_error: None,
-                session: Mutex::new(session),
-            }),
+            Some(VERSION) if drbd_conf::same_host(name, &greeting.node) => {
+                Ok(Host::new(name, destination, greeting.revision, session))
+            }
             Some(VERSION) => wrong(
                 &format!("the login leads to a host named {}", greeting.node),
                 "nodes go by their host names; correct the name or --ssh",
@@ -250,7 +296,7 @@ impl Host {
     }
 
     pub(crate) fn has_timed_out(&self) -> bool {
-        lock(&self.session).timed_out
+        lock(&self.transport).has_timed_out()
     }
 
     pub(crate) fn call<T: DeserializeOwned>(&self, call: &Call) -> Result<T> {
@@ -265,14 +311,8 @@ impl Host {
     ) -> Result<T> {
         let name = &self.name;
         let line = serde_json::to_string(call).context("cannot encode a request")? + "\n";
-        let mut session = lock(&self.session);
-        if let Some(stdin) = lock(&session.stdin).as_mut() {
-            // If the session has ended, `receive` reports why.
-            let _ = stdin.write_all(line.as_bytes());
-        }
-        match serde_json::from_slice(&session.receive(name, call.deadline(), cancelled)?)
-            .context(format!("{name}: invalid reply"))?
-        {
+        let reply = lock(&self.transport).exchange(name, &line, call.deadline(), cancelled)?;
+        match serde_json::from_slice(&reply).context(format!("{name}: invalid reply"))? {
             Reply::Done(value) => Ok(value),
             Reply::Failed { message, remedy } => Err(remedy
                 .into_iter()

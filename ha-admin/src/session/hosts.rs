@@ -160,12 +160,7 @@ impl Admin {
                 .remedy("run the command on one of them, and name them by their host names")
         })?;
 
-        let mut hosts = Hosts {
-            admin: self.clone(),
-            state_dir: self.state_dir(),
-            reachable: vec![self.log_in(local)?],
-            unreachable: BTreeMap::new(),
-        };
+        let mut hosts = Hosts::new(self.clone(), self.state_dir(), vec![self.log_in(local)?]);
         if suffices(&hosts) {
             return Ok(hosts);
         }
@@ -305,6 +300,16 @@ pub struct Hosts {
 }
 
 impl Hosts {
+    /// The first of the `reachable` hosts is this node, and `state_dir` is its state directory.
+    pub(crate) fn new(admin: Admin, state_dir: PathBuf, reachable: Vec<Host>) -> Self {
+        Hosts {
+            admin,
+            state_dir,
+            reachable,
+            unreachable: BTreeMap::new(),
+        }
+    }
+
     /// Begins an operation in this node's journal of administrative operations.
     pub(crate) fn journal(&self, plan: &impl Serialize) -> Result<OperationLog> {
         OperationLog::begin(
