@@ -126,6 +126,8 @@ pub struct SendStream {
     // `None` once it is closed.
     socket: Option<UnixStream>,
     thread: Option<JoinHandle<Result<()>>>,
+    /// Why the stream is incomplete. Each later read repeats it, so that a retry cannot see an end.
+    failure: Option<Error>,
     progress: Progress,
     /// The snapshot, for messages.
     target: String,
@@ -179,6 +181,7 @@ impl Subvolume {
         Ok(SendStream {
             socket: Some(read),
             thread: Some(thread),
+            failure: None,
             progress: options.progress.clone(),
             target: target(self.as_fd()),
         })
@@ -410,6 +413,15 @@ impl SendStream {
     }
 
     fn read_some(&mut self, buffer: &mut [u8]) -> Result<usize> {
+        if let Some(failure) = &self.failure {
+            return Err(failure.clone());
+        }
+        let result = self.read_socket(buffer);
+        self.failure = result.as_ref().err().cloned();
+        result
+    }
+
+    fn read_socket(&mut self, buffer: &mut [u8]) -> Result<usize> {
         let op = Request::Send.op();
         self.wait()?;
         let Some(socket) = &mut self.socket else {

@@ -374,6 +374,12 @@ impl From<Error> for io::Error {
                 _ => Io::Other,
             },
         };
+        // Callers retry a read after `Interrupted`, but an interrupted send cannot continue.
+        let kind = if kind == Io::Interrupted {
+            Io::Other
+        } else {
+            kind
+        };
         Self::new(kind, error)
     }
 }

@@ -590,8 +590,14 @@ fn send_estimates_its_size_counts_progress_and_reports_failures() {
         .args(["-c", pause])
         .status();
     assert!(paused.unwrap().success());
+    stream.read_to_end(&mut Vec::new()).unwrap_err();
+    // A second attempt must not find a clean end.
     let error = stream.copy_to(&mut Vec::new()).unwrap_err();
     assert_eq!(error.raw_os_error(), Some(libc::EINTR), "{error}");
+    assert_eq!(
+        std::io::Error::from(error).kind(),
+        std::io::ErrorKind::Other
+    );
 
     // Counted, and stopped.
     let progress = Progress::new();
