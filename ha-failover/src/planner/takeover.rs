@@ -104,6 +104,9 @@ impl Planner<'_> {
                 disconnect_step = Some(self.steps.len());
                 self.add_downtime_step(Action::Disconnect { from }, self.resource.deadlines.drbd);
             }
+            if takeover.promote_unfenced.is_none() {
+                self.check_fence_peer_can_answer(drbd);
+            }
             let off = lost_peers;
             promote = Some(match (declared, &takeover.promote_unfenced) {
                 (Some(accepted), _) if !drbd.all_disks(Disk::UpToDate) => {

@@ -579,8 +579,21 @@ fn takeover_first_replaces_a_usermode_helper_that_no_longer_exists() {
     assert_ne!(first_step(&facts), "set-helper");
     facts.missing_programs.push("/opt/old/program".into());
     assert_eq!(first_step(&facts), "set-helper");
-    facts.missing_programs.push("/opt/new/program".into());
-    assert_eq!(errors(&facts, &takeover()), [Code::ProgramMissing]);
+}
+
+#[test]
+fn takeover_is_refused_before_fencing_if_no_helper_could_answer_fence_peer() {
+    for kernel_helper in ["/opt/old/program", "/opt/new/program"] {
+        let mut facts = survivor();
+        drbd(&mut facts).fencing = Some("resource-and-stonith".into());
+        facts.module.wanted_helper = "/opt/new/program".into();
+        facts.module.helper = Some(kernel_helper.into());
+        facts.missing_programs = vec!["/opt/new/program".into(), kernel_helper.into()];
+        assert_eq!(errors(&facts, &takeover()), [Code::ProgramMissing]);
+        // DRBD does not call the handler for a peer that is already outdated.
+        peer_volume(&mut facts).disk = Disk::Outdated;
+        assert_eq!(errors(&facts, &takeover()), []);
+    }
 }
 
 /// The standby has booted and was resynced, and no command has run on it since.

@@ -2,7 +2,7 @@
 
 use crate::base::finding::Code;
 use crate::model::action::Action;
-use crate::model::facts::Role;
+use crate::model::facts::{Disk, Drbd, Role};
 use crate::planner::{Planner, QUICK_STEP_DEADLINE};
 
 impl Planner<'_> {
@@ -71,17 +71,41 @@ impl Planner<'_> {
     }
 
     /// Plans to replace a usermode helper that no longer exists, as after the program was moved.
-    /// Without an answer to `fence-peer`, DRBD refuses to promote a node whose peer is gone.
     pub(in crate::planner) fn replace_missing_helper(&mut self) {
-        let missing = &self.facts.missing_programs;
-        if self
-            .foreign_usermode_helper()
-            .is_some_and(|helper| missing.contains(&helper))
-        {
-            self.check_helper_installed();
+        if self.is_kernel_helper_missing() && !self.is_wanted_helper_missing() {
             let helper = self.facts.module.wanted_helper.clone();
             self.add_step(Action::SetHelper { helper }, QUICK_STEP_DEADLINE);
         }
+    }
+
+    /// Refuses a promotion for which DRBD will call `fence-peer` if no program can answer. It would
+    /// otherwise fail only after the peer has been powered off.
+    pub(in crate::planner) fn check_fence_peer_can_answer(&mut self, drbd: &Drbd) {
+        let has_policy = drbd
+            .fencing
+            .as_deref()
+            .is_some_and(|policy| policy != "dont-care");
+        let are_peers_outdated = drbd
+            .copies()
+            .all(|(_, peer)| peer.all_disks(Disk::Outdated));
+        if has_policy && !are_peers_outdated && self.is_kernel_helper_missing() {
+            self.check_helper_installed();
+        }
+    }
+
+    fn is_kernel_helper_missing(&self) -> bool {
+        let helper = self.facts.module.helper.as_ref();
+        helper.is_some_and(|helper| self.facts.missing_programs.contains(helper))
+    }
+
+    fn is_wanted_helper_missing(&self) -> bool {
+        let wanted = self.facts.module.wanted_helper.as_os_str();
+        !wanted.is_empty()
+            && self
+                .facts
+                .missing_programs
+                .iter()
+                .any(|path| wanted == path.as_str())
     }
 
     /// Returns the program that the kernel calls for DRBD's handlers, if it is not the wanted
@@ -94,18 +118,12 @@ impl Planner<'_> {
 
     pub(in crate::planner) fn check_helper_installed(&mut self) {
         let module = &self.facts.module;
-        if !module.wanted_helper.as_os_str().is_empty()
-            && self
-                .facts
-                .missing_programs
-                .iter()
-                .any(|p| module.wanted_helper.as_os_str() == p.as_str())
-        {
+        if self.is_wanted_helper_missing() {
             self.error(
                 Code::ProgramMissing,
                 module.wanted_helper.display().to_string(),
-                "DRBD's usermode helper is missing",
-                "install it beside `failover`, or name it in the placement by local.usermode_helper",
+                "DRBD's usermode helper is missing or not executable",
+                "install it there, or name its path in the placement by local.usermode_helper",
             );
         }
     }
