@@ -9,7 +9,8 @@
 //! node1# embedded_failover initialize /srv/images/db
 //! node1# embedded_failover switch
 //! node1# embedded_failover takeover    # node2 has failed, whether it was active or not
-//! node2# embedded_failover boot        # at each boot; waits for a late peer
+//! node2# embedded_failover boot        # at each boot
+//! node2# embedded_failover retry-boot  # after it, even if it failed; waits for a late peer
 //! node2# embedded_failover shutdown    # before each shutdown
 //! ```
 
@@ -117,14 +118,11 @@ fn main() -> Result<ExitCode> {
             drbd.wait_disconnect(&"r0".parse()?, Duration::from_secs(30))?;
             run(Takeover::default().into())?;
         }
-        ["boot"] => {
-            // The second call finishes whatever the first could not.
-            drop(operate::boot(&cluster, &[], &mut { print })?);
-            cluster.retry_boot(&[], &mut { print })?.done()?;
-        }
+        ["boot"] => operate::boot(&cluster, &[], &mut { print })?.done()?,
+        ["retry-boot"] => cluster.retry_boot(&[], &mut { print })?.done()?,
         ["shutdown"] => cluster.shutdown_system(&[], &mut { print })?.done()?,
         ["wait-sync"] => operate::wait_sync(&cluster, "r0", TIMEOUT, &mut { print })?.done()?,
-        _ => return Err("usage: embedded_failover [prepare | initialize IMAGE | switch | takeover | boot | shutdown | wait-sync]".into()),
+        _ => return Err("usage: embedded_failover [prepare | initialize IMAGE | switch | takeover | boot | retry-boot | shutdown | wait-sync]".into()),
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -86,6 +86,9 @@ pub fn shutdown(
 impl Cluster {
     /// [`shutdown`](fn@shutdown) for a machine that is going down: it also stops resources that the agent controls.
     ///
+    /// Another process that holds a resource's lock gets a signal to end. Operations of this process
+    /// get none, so [cancel](Cluster::cancellable) them first, or the call waits 40 s for them.
+    ///
     /// # Errors
     ///
     /// As [`boot`].

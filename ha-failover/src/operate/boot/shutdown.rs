@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::pending;
-use super::startup::{HANDED_BACK, plan_alone, plan_event};
+use super::startup::{HANDED_BACK, is_primary, plan_alone, plan_event};
 use crate::base::error::Result;
 use crate::base::finding::{Code, Finding, Refusal, Severity};
 use crate::control::backend::Backend;
@@ -50,11 +50,14 @@ pub(super) fn with_dropped(cluster: &Cluster) -> Cluster {
 fn left_alone(facts: &Facts) -> Option<&'static str> {
     let module = &facts.module;
     let other_helper = module.helper.as_deref() != module.wanted_helper.to_str();
+    // A standby that was never active knows no owner, but has recorded its disks.
+    let is_prepared_standby = !facts.ledger.backing.is_empty() && !is_primary(facts);
+    let is_managed = facts.ledger.owner.is_some() || facts.ledger_unseen() || is_prepared_standby;
     if facts.ledger.handed_back {
         Some(HANDED_BACK)
     } else if facts.drbd.is_none() && facts.mount.store.is_none() {
         Some("nothing to do: the resource is down")
-    } else if other_helper && facts.ledger.owner.is_none() && !facts.ledger_unseen() {
+    } else if other_helper && !is_managed {
         Some("skipped: it has not been adopted")
     } else {
         None
@@ -216,4 +219,27 @@ fn ordinary(
         }
     }
     over(reporter.succeed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::facts::Drbd;
+    use crate::state::ledger::Backing;
+
+    #[test]
+    fn a_prepared_standby_is_shut_down_although_the_kernel_calls_another_helper() {
+        let mut facts = Facts {
+            drbd: Some(Drbd::bare()),
+            ..Facts::default()
+        };
+        facts.module.helper = Some("/opt/v1/program".into());
+        facts.module.wanted_helper = "/opt/v2/program".into();
+        assert_eq!(left_alone(&facts), Some("skipped: it has not been adopted"));
+        facts
+            .ledger
+            .backing
+            .insert(0, Backing::new(1 << 30, 1, 32 << 10));
+        assert_eq!(left_alone(&facts), None);
+    }
 }
