@@ -98,6 +98,7 @@ mod health;
 mod incremental;
 mod info;
 mod list;
+mod listing;
 mod maintain;
 mod mounts;
 mod nested;
@@ -132,7 +133,8 @@ pub use incremental::{Common, Relation, SendPlan, Unusable, incremental};
 pub use info::{Access, SubvolumeInfo};
 #[doc(hidden)]
 pub use list::list_by_walking;
-pub use list::{IdState, Listed, Listing, Method, Scope, Unreachable, by_id, list};
+pub use list::{IdState, by_id, list};
+pub use listing::{Listed, Listing, Method, Scope, Unreachable};
 pub use maintain::{
     BalanceFilter, BalanceStatus, Qgroup, ScrubCounters, assign_qgroup, balance, balance_cancel,
     balance_pause, balance_resume, balance_status, create_qgroup, default_subvolume,

@@ -5,7 +5,8 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use crate::error::Result;
-use crate::list::{Listed, Listing, Method, Scope, Unreachable, list};
+use crate::list::list;
+use crate::listing::{Listed, Listing, Method, Scope, Unreachable};
 use crate::types::{SubvolId, Uuid};
 
 /// The subvolumes of a file system at one moment, indexed. Creating it searches the tree once;

@@ -12,7 +12,7 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use crate::descriptor::{DIRECTORY, id_in, target};
 use crate::error::{Error, ErrorKind, Request, Result};
 use crate::info::SubvolumeInfo;
-use crate::list::{Listed, Listing, Method, Scope, Unreachable, locate};
+use crate::listing::{Listed, Listing, Method, Scope, Unreachable, locate};
 use crate::roots::{children, directory, entry, search_one};
 use crate::types::SubvolId;
 use crate::uapi::{self, RootRef};

@@ -2,7 +2,7 @@
 
 use nix::errno::Errno;
 
-use super::ErrorKind;
+use super::kind::ErrorKind;
 
 pub(super) fn general_kind(errno: Errno) -> ErrorKind {
     match errno {
