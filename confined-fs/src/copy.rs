@@ -5,11 +5,12 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::attributes::{Attributes, Locks, Loss, Owner};
+use crate::attributes::{Attributes, Locks, Loss};
 use crate::content::Reflinks;
 use crate::dir::Dir;
 use crate::error::{At, Result};
 use crate::inode::Inode;
+use crate::metadata::Owner;
 use crate::walk::{Cursor, Entry, Flow, Step, identity};
 
 /// Adapts a [`copy`]. `()` changes nothing.

@@ -10,9 +10,9 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{self, AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, ResolveFlags};
 use rustix::io::Errno;
 
-use crate::attributes::Owner;
 use crate::error::{At, Error, Result};
 use crate::inode::Inode;
+use crate::metadata::Owner;
 
 pub(crate) const DIRECTORY: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{self, AtFlags, CWD, Gid, IFlags, Mode, OFlags, ResolveFlags, Uid, XattrFlags};
 use rustix::io::Errno;
 
-use crate::attributes::{Flags, Owner, Time};
 use crate::dir::{DIRECTORY, Dir, HANDLE, Special};
 use crate::error::{At, Error, Result};
+use crate::metadata::{Flags, Owner, Time};
 
 /// `XATTR_SIZE_MAX` and `XATTR_LIST_MAX`, linux/limits.h.
 const XATTR_MAX: usize = 1 << 16;
