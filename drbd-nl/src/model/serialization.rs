@@ -2,7 +2,6 @@
 
 use super::address::Address;
 use super::ids::{ResourceName, Secret, Text, Uuid};
-use super::state::{DiskFlags, PeerDeviceFlags};
 use crate::dialect::Release;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -56,21 +55,3 @@ fn unusual_address(text: &str) -> Option<Address> {
         addr: rest.parse().ok()?,
     })
 }
-
-macro_rules! flags {
-    ($($name:ident)*) => {$(
-        impl Serialize for $name {
-            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                serializer.serialize_u32(self.bits())
-            }
-        }
-
-        impl<'de> Deserialize<'de> for $name {
-            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                u32::deserialize(deserializer).map(Self::from_bits_retain)
-            }
-        }
-    )*};
-}
-
-flags! { DiskFlags PeerDeviceFlags }

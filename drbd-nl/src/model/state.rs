@@ -690,3 +690,24 @@ pub struct PeerDeviceStatistics {
     /// Flags of the peer's generations (DRBD 9).
     pub uuid_flags: Option<u64>,
 }
+
+/// Serializes flags as their bits.
+macro_rules! flags {
+    ($($name:ident)*) => {$(
+        #[cfg(feature = "serde")]
+        impl serde::Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_u32(self.bits())
+            }
+        }
+
+        #[cfg(feature = "serde")]
+        impl<'de> serde::Deserialize<'de> for $name {
+            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                <u32 as serde::Deserialize>::deserialize(deserializer).map(Self::from_bits_retain)
+            }
+        }
+    )*};
+}
+
+flags! { DiskFlags PeerDeviceFlags }

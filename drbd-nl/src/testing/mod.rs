@@ -26,14 +26,15 @@
 
 mod encode;
 mod kernel;
+mod queue;
 mod socket;
 
 use crate::dialect::Dialect;
 use crate::model::{DiskState, Minor, ResourceName, State, Text, VolumeNumber};
 use crate::socket::Connector;
 use kernel::{Cluster, Fault};
+use queue::Shared;
 pub use socket::FakeSocket;
-use socket::Shared;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

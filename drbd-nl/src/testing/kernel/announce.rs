@@ -1,7 +1,7 @@
 //! The announcements of a node about its changes.
 
 use super::super::encode::{About, Object};
-use super::super::socket::{Item, Shared};
+use super::super::queue::{Item, Shared};
 use super::{Cluster, Node, Peer};
 use crate::model::{Action, NodeId, ObjectKey, ResourceName, State, VolumeNumber, difference};
 use crate::schema::NOTIFY_CONTINUES;

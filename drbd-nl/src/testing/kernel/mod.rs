@@ -10,7 +10,7 @@ mod resync;
 mod roles;
 
 use super::encode::{self, Voice};
-use super::socket::{Item, Shared};
+use super::queue::{Item, Shared};
 use crate::dialect::Dialect;
 use crate::message::decode::Message;
 use crate::model::{
