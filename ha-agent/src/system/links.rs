@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ha_failover::preflight;
 
-use super::Catalog;
+use super::catalog::Catalog;
 use super::exits::Exits;
 use crate::error::Result;
 use crate::host::Input;
