@@ -29,18 +29,17 @@ mod client;
 mod expiry;
 mod http;
 mod in_memory;
+mod known;
 mod leader;
 mod membership;
 mod names;
+mod options;
 mod refusal;
 mod session;
 mod suitability;
 mod wire;
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -55,158 +54,10 @@ use wire::{OwnerValue, decode_record, decode_text, encode_base64, encode_record,
 pub use call::{Call, Reply};
 pub use client::Client;
 pub use in_memory::InMemory;
+pub use known::Known;
 pub use membership::{Member, Membership};
+pub use options::EtcdOptions;
 pub use session::{Event, Lifetime, Session, SessionConfig};
-
-/// How to reach etcd, and the expected cluster.
-///
-/// Connections that are made from clones of one value share which endpoint they try first, so only
-/// one connection has to wait for a failed member. They also share the resolved addresses, and look
-/// an endpoint's name up again only after it has failed.
-#[derive(Clone)]
-#[must_use]
-pub struct EtcdOptions {
-    endpoints: Vec<String>,
-    /// The index of the endpoint to try first, shared by all clones.
-    first_endpoint: Arc<AtomicUsize>,
-    address_cache: names::AddressCache,
-    prefix: String,
-    deadline: Duration,
-    ca_pem: Option<Vec<u8>>,
-    /// The client's certificate and its key, both as PEM.
-    client_identity: Option<(Vec<u8>, Vec<u8>)>,
-    /// The user name and the password.
-    user: Option<(String, String)>,
-    single_witness: bool,
-    preferred_leader: Option<String>,
-    known: Option<Known>,
-    machine_id: Option<String>,
-}
-
-/// The identity and revision of a known etcd cluster: another cluster, or an older state of the
-/// same, is refused.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Known {
-    /// The cluster's id.
-    pub cluster: u64,
-    /// The newest revision that was seen.
-    pub revision: u64,
-    /// The revision of the newest record that was seen. After a restore, writes to other keys raise
-    /// etcd's revision again, but the record's revision still reveals the restore.
-    pub record: u64,
-    /// An older state was seen. The cluster is refused from then on, whatever its revisions become.
-    pub restored: bool,
-}
-
-impl Known {
-    /// Merges with `other`. If the cluster ids differ, returns `self`.
-    #[must_use]
-    pub fn and(self, other: Known) -> Known {
-        if self.cluster != other.cluster {
-            return self;
-        }
-        Known {
-            cluster: self.cluster,
-            revision: self.revision.max(other.revision),
-            record: self.record.max(other.record),
-            restored: self.restored || other.restored,
-        }
-    }
-}
-
-impl EtcdOptions {
-    /// Uses these endpoints, such as `https://10.0.0.1:2379`, each with two seconds to answer.
-    pub fn new<S: Into<String>>(endpoints: impl IntoIterator<Item = S>) -> Self {
-        EtcdOptions {
-            endpoints: endpoints.into_iter().map(Into::into).collect(),
-            prefix: "/ha-failover".to_owned(),
-            deadline: Duration::from_secs(2),
-            ca_pem: None,
-            client_identity: None,
-            user: None,
-            single_witness: false,
-            preferred_leader: None,
-            known: None,
-            first_endpoint: Arc::default(),
-            address_cache: names::AddressCache::default(),
-            machine_id: None,
-        }
-    }
-
-    /// The prefix of all keys. If two clusters of nodes use one etcd, they need different prefixes.
-    pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
-        self.prefix = prefix.into();
-        self
-    }
-
-    /// How long one endpoint may take to answer. A read-only request is then sent to the next one.
-    pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.deadline = deadline;
-        self
-    }
-
-    /// The CA certificates (PEM) for etcd's certificate. They are required for `https`: the
-    /// system's are not used.
-    pub fn ca(mut self, pem: impl Into<Vec<u8>>) -> Self {
-        self.ca_pem = Some(pem.into());
-        self
-    }
-
-    /// This client's certificate and its key (PEM). etcd's gateway takes no user name from it,
-    /// and rejects one that has a common name while authentication is enabled.
-    pub fn client_certificate(
-        mut self,
-        certificate: impl Into<Vec<u8>>,
-        key: impl Into<Vec<u8>>,
-    ) -> Self {
-        self.client_identity = Some((certificate.into(), key.into()));
-        self
-    }
-
-    /// The user name and password for etcd.
-    pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        self.user = Some((name.into(), password.into()));
-        self
-    }
-
-    /// Accepts fewer than three members. [`Etcd::cost`] describes the consequences of losing one of
-    /// them.
-    pub fn single_witness(mut self) -> Self {
-        self.single_witness = true;
-        self
-    }
-
-    /// The endpoint to which [`Client::hand_over_leadership`] moves etcd's leader.
-    pub fn preferred_leader(mut self, endpoint: impl Into<String>) -> Self {
-        self.preferred_leader = Some(endpoint.into());
-        self
-    }
-
-    /// A unique id of this machine. Another machine that manages the same resource under
-    /// this node's name is then refused: two clusters of nodes with one prefix.
-    pub fn machine(mut self, id: impl Into<String>) -> Self {
-        self.machine_id = Some(id.into());
-        self
-    }
-
-    /// The state of the cluster that an earlier process has stored ([`Etcd::known`]).
-    pub fn known(mut self, known: Known) -> Self {
-        self.known = Some(known);
-        self
-    }
-}
-
-/// Omits the password and the client's key, so that they cannot reach a log.
-impl fmt::Debug for EtcdOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EtcdOptions")
-            .field("endpoints", &http::without_logins(&self.endpoints))
-            .field("prefix", &self.prefix)
-            .field("deadline", &self.deadline)
-            .field("user", &self.user.as_ref().map(|(name, _)| name))
-            .finish_non_exhaustive()
-    }
-}
 
 /// Asks each endpoint for its version, such as `3.5.16`, without logging in. The endpoints are
 /// returned without their passwords.

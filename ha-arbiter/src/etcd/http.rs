@@ -22,10 +22,11 @@ use ureq::Agent;
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 use ureq::unversioned::transport::DefaultConnector;
 
+use super::known::Known;
 use super::names::AddressCache;
+use super::options::{EtcdOptions, without_login, without_logins};
 use super::refusal::Refusal;
 use super::wire::{encode_base64, parse_u64};
-use super::{EtcdOptions, Known};
 use crate::error::{Error, ErrorKind, Result};
 
 /// The largest response, in bytes.
@@ -493,19 +494,6 @@ pub(super) fn restored_error() -> Error {
     let why = "its revisions went back: it was restored from a backup, and its record may name a node with old data; stop \
                the agents on all nodes, run `failover-agent forget` on each, and start them again";
     Error::new(ErrorKind::Unfit, "etcd", why)
-}
-
-/// Masks the user and the password that an endpoint may contain, so that it can appear in messages.
-fn without_login(endpoint: &str) -> String {
-    let Some((login, host)) = endpoint.rsplit_once('@') else {
-        return endpoint.to_owned();
-    };
-    let scheme = login.find("://").map_or("", |at| &login[..at + 3]);
-    format!("{scheme}***@{host}")
-}
-
-pub(super) fn without_logins(endpoints: &[String]) -> Vec<String> {
-    endpoints.iter().map(|e| without_login(e)).collect()
 }
 
 /// Classifies a connection error by whether the request can have reached etcd.

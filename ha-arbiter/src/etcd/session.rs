@@ -15,6 +15,7 @@
 //! is deleted, because the shared lease would otherwise block the failover of that resource for
 //! ever.
 
+mod config;
 mod lease;
 mod mirror;
 mod reads;
@@ -27,52 +28,17 @@ use std::time::Duration;
 
 use super::call::{Call, Change, Command, Entry, LeaseId, Operation, Read, Reply, Response};
 use super::{Known, NOTES_PREFIX, Note, suitability};
-use crate::agent::Config;
 use crate::engine::{Answer, Request};
 use crate::error::{Error, ErrorKind, Result};
 use crate::node::{Members, is_valid_name};
 use crate::record::Revision;
 use crate::schedule::next_multiple;
-use mirror::Mirror;
+pub use config::SessionConfig;
+use mirror::{ALIVE_PREFIX, Mirror};
 use resource::Resource;
 
-/// The prefix of the key that each node writes as its sign of life. `@` is invalid in a resource
-/// name, so these keys cannot collide with a resource's keys.
-const ALIVE_PREFIX: &str = "@nodes/alive/";
 /// The key of the lock that lets only one node fence at a time.
 const FENCE_LOCK_KEY: &str = "@nodes/fencing";
-
-/// The settings of a [`Session`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[must_use]
-pub struct SessionConfig {
-    prefix: Arc<str>,
-    node: Arc<str>,
-    machine: Option<String>,
-    lease: Duration,
-    renew: Duration,
-    timeout: Duration,
-}
-
-impl SessionConfig {
-    /// Takes the lease, the renewal interval and the request timeout from `config`.
-    pub fn new(prefix: impl AsRef<str>, node: impl AsRef<str>, config: &Config) -> Self {
-        SessionConfig {
-            prefix: prefix.as_ref().trim_end_matches('/').into(),
-            node: node.as_ref().into(),
-            machine: None,
-            lease: config.lease,
-            renew: config.renew,
-            timeout: config.patience,
-        }
-    }
-
-    /// As [`EtcdOptions::machine`](super::EtcdOptions::machine).
-    pub fn machine(mut self, id: Option<String>) -> Self {
-        self.machine = id;
-        self
-    }
-}
 
 /// How long etcd keeps a note.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

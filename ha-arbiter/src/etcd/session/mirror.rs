@@ -12,8 +12,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::ALIVE_PREFIX;
 use crate::etcd::call::{Entry, Header, Listing};
+
+/// The prefix of the key that each node writes as its sign of life. `@` is invalid in a resource
+/// name, so these keys cannot collide with a resource's keys.
+pub(super) const ALIVE_PREFIX: &str = "@nodes/alive/";
 
 /// After this many incremental reads, all keys are read again. An incremental read cannot show that
 /// a key went back to an older value, as it does when etcd is restored with a raised revision.

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::SessionConfig;
+use super::config::SessionConfig;
 use super::mirror::Mirror;
 use crate::error::Result;
 use crate::etcd::call::{Entry, Header};
