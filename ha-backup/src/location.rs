@@ -6,23 +6,13 @@ use std::{fmt, fs};
 use bounded_read::Limit;
 use node_ops::{files, shown};
 
-use crate::backup_host::BackupHost;
 use crate::catalogue::{Entry, State, entries};
 use crate::error::{At, Context, Result, ensure, error};
 use crate::event::{Observer, observe_read, observe_reader};
-use crate::file_host::FileHost;
 use crate::layout::{REMOVED, STREAM, TEST_RECORD, snapshot_time};
-use crate::repository::Repository;
+use crate::repository::{Location, Repository};
 use crate::session::{Server, Session};
 use crate::test_record::TestRecord;
-
-/// The host of a repository. Only [`Backups`](crate::Backups) and pruning use a remote one.
-#[derive(Clone, Debug)]
-pub(crate) enum Location {
-    Local,
-    Files(FileHost),
-    Btrfs(BackupHost),
-}
 
 /// The send streams of one container.
 pub(crate) struct Streams<'a> {

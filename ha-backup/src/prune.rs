@@ -16,9 +16,8 @@ use crate::inventory::{Source, Stored};
 use crate::known_targets::KnownTargets;
 use crate::layout::{config_path, stream_path};
 use crate::lineage::Lineage;
-use crate::location::Location;
 use crate::orphans::remove_orphans;
-use crate::repository::Repository;
+use crate::repository::{Location, Repository};
 use crate::target::Target;
 
 /// Options of [`Repository::prune`].

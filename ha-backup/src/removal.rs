@@ -12,8 +12,7 @@ use node_ops::shown;
 
 use crate::catalogue::{Entry, State, newest, read_config};
 use crate::error::{Context, Error, ErrorKind, Result};
-use crate::location::Location;
-use crate::repository::Repository;
+use crate::repository::{Location, Repository};
 use crate::target::Target;
 
 impl Repository {

@@ -6,9 +6,18 @@ use std::path::{Path, PathBuf};
 
 use node_ops::shown;
 
+use crate::backup_host::BackupHost;
 use crate::catalogue::Entry;
 use crate::error::{Error, ErrorKind, Result, ensure};
-use crate::location::Location;
+use crate::file_host::FileHost;
+
+/// The host of a repository. Only [`Backups`](crate::Backups) and pruning use a remote one.
+#[derive(Clone, Debug)]
+pub(crate) enum Location {
+    Local,
+    Files(FileHost),
+    Btrfs(BackupHost),
+}
 
 /// A local directory of snapshots or stream files, with one subdirectory per container.
 ///

@@ -1,142 +1,31 @@
 //! Takes consistent snapshots of containers.
 
 mod group;
+mod options;
+mod report;
 
-use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
 
 use bounded_read::Limit;
-use btrfs_ops::{Generation, Subvolume};
+use btrfs_ops::Subvolume;
 use confined_fs::Dir;
 use ha_container::Usage;
 use ha_container::users::Neighbours;
 use lxc_rs::{ConfigFile, Container, ContainerName, ErrorKind, LxcPath, State};
 use node_ops::shown;
 
-use self::group::take_all;
+use self::group::{Source, take_all};
+pub use self::options::SnapshotOptions;
+pub use self::report::{ContainerSnapshot, Quiescence, SnapshotReport};
 use crate::error::{At, Error, Result, error};
 use crate::event::Observer;
 use crate::freeze::FreezeLock;
 use crate::layout::{create_container_dir, require_btrfs, snapshot_name};
 use crate::manifest::Manifest;
-use crate::mounted::Holder;
 use crate::orphans::remove_orphans;
 use crate::repository::{Repository, name_list};
 use crate::staging::{is_set_aside, open_lxcpath, remove_abandoned};
-
-/// Options of [`Repository::snapshot`].
-#[derive(Clone, Debug)]
-#[must_use]
-pub struct SnapshotOptions {
-    freeze: bool,
-    freeze_timeout: Duration,
-    timeout: Duration,
-    thaw_helper: Vec<OsString>,
-    annotations: BTreeMap<String, String>,
-}
-
-impl Default for SnapshotOptions {
-    fn default() -> Self {
-        Self {
-            freeze: true,
-            freeze_timeout: Duration::from_secs(5),
-            timeout: Duration::from_secs(30),
-            thaw_helper: Vec::new(),
-            annotations: BTreeMap::new(),
-        }
-    }
-}
-
-impl SnapshotOptions {
-    /// Sets whether running containers are frozen during the snapshot. The default is true.
-    pub fn freeze(mut self, freeze: bool) -> Self {
-        self.freeze = freeze;
-        self
-    }
-
-    /// Limits each freeze and thaw, and the wait for another snapshot run.
-    ///
-    /// The default is 5 s for a container to freeze, 5 s for it to stay frozen, and 30 s for the rest.
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.freeze_timeout = timeout;
-        self.timeout = timeout;
-        self
-    }
-
-    /// Stores a text with a container's snapshot. [`Backups::describe`](crate::Backups::describe) returns it.
-    pub fn annotate(mut self, container: impl Into<String>, text: impl Into<String>) -> Self {
-        self.annotations.insert(container.into(), text.into());
-        self
-    }
-
-    /// Sets a command that thaws the containers if this process is killed.
-    ///
-    /// It must call [`run_thaw_helper`](crate::run_thaw_helper), as `backup thaw-if-killed` does.
-    /// Without a helper they stay frozen until the next snapshot or
-    /// [`thaw_abandoned`](crate::thaw_abandoned).
-    pub fn thaw_helper(mut self, command: impl IntoIterator<Item = impl Into<OsString>>) -> Self {
-        self.thaw_helper = command.into_iter().map(Into::into).collect();
-        self
-    }
-}
-
-/// The result of [`Repository::snapshot`].
-#[derive(Debug, Default)]
-#[non_exhaustive]
-#[must_use = "check `is_complete`"]
-pub struct SnapshotReport {
-    /// The name that all snapshots of this run share.
-    pub name: String,
-    /// The containers that were saved.
-    pub containers: Vec<ContainerSnapshot>,
-    /// The containers that were skipped because their root file system is not a subvolume.
-    pub skipped: Vec<String>,
-    /// The containers that could not be saved.
-    pub failures: Vec<Error>,
-    /// The Btrfs transaction of each subvolume snapshot.
-    pub transactions: Vec<Generation>,
-}
-
-impl SnapshotReport {
-    /// Whether every container was saved with all of its data.
-    #[must_use]
-    pub fn is_complete(&self) -> bool {
-        self.failures.is_empty()
-            && self.skipped.is_empty()
-            && self.containers.iter().all(|saved| saved.omitted.is_empty())
-    }
-}
-
-/// The snapshot of one container.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct ContainerSnapshot {
-    /// The container's name.
-    pub container: String,
-    /// The container's state during the snapshot.
-    pub quiescence: Quiescence,
-    /// The time from freezing the container to thawing it.
-    pub freeze_time: Duration,
-    /// The number of nested subvolumes included.
-    pub nested: usize,
-    /// Descriptions of the data that is not included, such as mounts from outside the store.
-    pub omitted: Vec<String>,
-}
-
-/// The state of a container during its snapshot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Quiescence {
-    /// Frozen for the snapshot and thawed afterwards.
-    Frozen,
-    /// Frozen by another program, and left frozen.
-    AlreadyFrozen,
-    /// Not running.
-    Stopped,
-    /// Running, because freezing was turned off or the container did not freeze.
-    Running,
-}
 
 impl Repository {
     /// Takes read-only snapshots of the containers in `lxcpath`, all at one point in time.
@@ -232,21 +121,6 @@ impl Repository {
         }
         Ok(sources)
     }
-}
-
-/// A container that is ready for its snapshot.
-struct Source {
-    name: String,
-    root: Subvolume,
-    has_received_uuid: bool,
-    holders: Vec<Holder>,
-    /// Where its snapshots are.
-    directory: Dir,
-    config: Vec<u8>,
-    /// Without the parts.
-    manifest: Manifest,
-    quiescence: Quiescence,
-    container: Container,
 }
 
 /// Why a container is skipped.

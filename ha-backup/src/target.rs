@@ -22,9 +22,8 @@ use crate::full_every::FullEvery;
 use crate::layout::{
     CONFIG, STREAM, create_container_dir, require_btrfs, stream_path, with_config,
 };
-use crate::location::Location;
 use crate::remote::Remote;
-use crate::repository::Repository;
+use crate::repository::{Location, Repository};
 
 /// The destination of a send. [`Backups`](crate::Backups) restores from it.
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@ use crate::catalogue::newest;
 use crate::error::{At, Context, Result, ensure, error};
 use crate::known_targets::KnownTargets;
 use crate::layout::{CONFIG, REMOVED, STREAM, TEST_RECORD, snapshot_time};
-use crate::location::Location;
+use crate::repository::Location;
 use crate::target::Target;
 
 /// Renames the backups of `container`. `repository` is that of the store which sends to `from`.

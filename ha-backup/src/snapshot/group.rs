@@ -5,15 +5,34 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use btrfs_ops::{Access, DeleteOptions, Freeze, Member, ReceivedUuid, Subvolume, snapshot_group};
+use confined_fs::Dir;
+use lxc_rs::Container;
 use node_ops::shown;
 
-use super::{ContainerSnapshot, Quiescence, SnapshotOptions, SnapshotReport, Source};
+use super::options::SnapshotOptions;
+use super::report::{ContainerSnapshot, Quiescence, SnapshotReport};
 use crate::error::{Error, Result, error};
 use crate::event::{Event, Observer};
 use crate::freeze::{FreezeLock, Freezer, HookResult};
 use crate::layout::{part_name, remove_unused_config, write_config};
 use crate::manifest::Manifest;
+use crate::mounted::Holder;
 use crate::parts::Parts;
+
+/// A container that is ready for its snapshot.
+pub(super) struct Source {
+    pub(super) name: String,
+    pub(super) root: Subvolume,
+    pub(super) has_received_uuid: bool,
+    pub(super) holders: Vec<Holder>,
+    /// Where its snapshots are.
+    pub(super) directory: Dir,
+    pub(super) config: Vec<u8>,
+    /// Without the parts.
+    pub(super) manifest: Manifest,
+    pub(super) quiescence: Quiescence,
+    pub(super) container: Container,
+}
 
 /// How long frozen containers wait for a neighbour to freeze.
 const WAIT_FOR_NEIGHBOURS: Duration = Duration::from_millis(1500);
