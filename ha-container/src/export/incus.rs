@@ -6,7 +6,7 @@ use std::io;
 use yaml_rust2::scanner::{Scanner, Token, TokenType};
 use yaml_rust2::{Yaml, YamlLoader};
 
-use super::Export;
+use super::settings::Export;
 use crate::error::invalid;
 
 /// The beginnings of the keys that concern only Incus.

@@ -1,6 +1,6 @@
 //! Converts the `pct.conf` of a `vzdump` archive.
 
-use super::Export;
+use super::settings::Export;
 
 /// Keys that concern only Proxmox, or whose effect is in the container's own files.
 const WITHOUT_EFFECT: &str = "cmode console debug description digest hostname lock nameserver onboot ostype parent \
