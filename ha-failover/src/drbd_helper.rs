@@ -18,6 +18,7 @@ use bounded_read::Limit;
 use node_ops::files;
 
 pub use self::conf_handlers::ANSWER;
+pub use self::hooks::INSIDE_HANDLER;
 pub(crate) use self::process::is_invoked;
 pub use self::process::{CONFIRM, SCRUB, spawn};
 use crate::base::exit;
@@ -34,8 +35,6 @@ use crate::state::{damage, verify};
 
 /// The programs that the helper runs for each event, in addition to its answer.
 pub const HANDLERS: &str = "/etc/ha-failover/handlers.toml";
-/// Set for programs that the helper runs: DRBD waits for its handler, so they must not wait for DRBD.
-pub const INSIDE_HANDLER: &str = "FAILOVER_INSIDE_HANDLER";
 
 /// The default of `failover scrub`, in bytes per second.
 const SCRUB_RATE: u64 = 50 << 20;

@@ -25,6 +25,7 @@ mod coordinate;
 mod driver;
 pub mod dry_run;
 mod eligibility;
+mod execute;
 mod group;
 mod guest;
 pub mod integrity;

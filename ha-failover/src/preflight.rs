@@ -16,17 +16,16 @@ mod host;
 pub(crate) mod installed;
 mod proposal;
 mod rehearsal;
+mod report;
 mod requirements;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use serde::{Deserialize, Serialize};
-
 use crate::base::finding::{Code, Finding, Severity};
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
-use crate::model::facts::{Disk, Facts, Role};
+use crate::model::facts::{Disk, Facts};
 use crate::model::readiness::{self, Blocks};
 use crate::model::request::Request;
 use crate::node::managers::boot_findings;
@@ -38,46 +37,11 @@ pub(crate) use exchange::{Reply, exchange};
 pub use fence_devices::take_unfinished;
 pub use proposal::Proposal;
 pub use rehearsal::rehearse;
+pub use report::Report;
+use report::is_active;
+pub(crate) use report::{Reports, Subject};
 pub(crate) use requirements::publish;
 pub use requirements::required_links;
-
-/// The preflight result for one resource on one node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(default)]
-#[non_exhaustive]
-pub struct Report {
-    /// The checks that failed.
-    pub findings: Vec<Finding>,
-    /// Whether the containers' requirements were checked. False on the active node, and on a
-    /// standby that has not received them.
-    pub requirements_checked: bool,
-    /// The age in seconds of the oldest fence device test; `None` if there was none.
-    pub fence_age_s: Option<u64>,
-    /// The age in seconds of liblxc's verdict on the containers' configurations; `None` if there
-    /// was none.
-    pub liblxc_age_s: Option<u64>,
-    /// The age in seconds of the last [rehearsal](rehearse); `None` if there was none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub rehearsal_age_s: Option<u64>,
-    /// The node is active, and its state directory, store or disk is failing.
-    pub failing: bool,
-}
-
-/// One node's reports, by resource.
-pub(crate) type Reports = BTreeMap<String, Report>;
-
-/// A resource and this node's facts about it.
-pub(crate) type Subject<'a> = (&'a Resource, &'a Facts);
-
-impl Report {
-    /// The first finding that would make a failover to this node fail now.
-    pub(crate) fn obstacle(&self) -> Option<&Finding> {
-        self.findings
-            .iter()
-            .find(|f| f.blocks() >= Blocks::Failover)
-    }
-}
 
 /// The findings that refuse a switchover, from the nodes' reports on one resource.
 ///
@@ -124,10 +88,6 @@ pub(crate) fn line(node: &str, finding: &Finding) -> String {
     let said = finding.said();
     let said = said.strip_prefix(&format!("{node}: ")).unwrap_or(&said);
     node_ops::shown(&format!("{node}: {said}; {}", finding.remedy)).to_string()
-}
-
-fn is_active(facts: &Facts) -> bool {
-    facts.drbd.as_ref().is_some_and(|d| d.role == Role::Primary)
 }
 
 /// A simulated node has no host to examine, so it supplies the findings.

@@ -5,6 +5,7 @@ mod containers;
 mod exposure;
 mod files;
 mod machine;
+mod quoting;
 mod redact;
 #[cfg(test)]
 mod tests;
@@ -17,7 +18,6 @@ use std::path::{Path, PathBuf};
 
 use drbd_conf::{Config, NodeView};
 use serde::Serialize;
-use toml::Value;
 
 use crate::base::error::{Error, ErrorKind, Result, chain};
 use crate::placement::{Placement, listed};
@@ -26,6 +26,7 @@ use containers::Containers;
 pub(crate) use files::tell;
 pub use files::{SetUp, SetupFile, files, others, write};
 use machine::{Machine, Running};
+use quoting::quoted;
 pub use redact::without_secrets;
 
 /// A placement file generated from this host's configuration.
@@ -435,9 +436,4 @@ impl Store {
         }
         self.containers.write(text)
     }
-}
-
-/// As TOML writes a string.
-fn quoted(text: &str) -> String {
-    Value::from(text).to_string()
 }

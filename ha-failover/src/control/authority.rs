@@ -2,7 +2,7 @@
 //!
 //! Operations and their dry runs share these checks, on real and on simulated nodes.
 
-use super::agent::ResourceStatus;
+use super::backend::Controllers;
 use super::cluster::Cluster;
 use super::{agent, pacemaker};
 use crate::base::finding::Refusal;
@@ -13,16 +13,6 @@ use crate::state::arbiter::noted;
 
 /// The name of a switchover in a refusal.
 pub(crate) const SWITCH: &str = "switch";
-
-/// What a node shows of the programs that may control one of its resources.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Controllers {
-    /// The answer of the local agent.
-    pub(crate) agent: Option<ResourceStatus>,
-    /// An agent has noted that etcd has a record of the resource.
-    pub(crate) has_noted_record: bool,
-    pub(crate) pacemaker: Option<Control>,
-}
 
 impl Controllers {
     /// The agent is left out unless `asks_agent` is set, because a hung one delays its answer.

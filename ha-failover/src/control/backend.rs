@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use super::authority::Controllers;
+use super::agent::ResourceStatus;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::finding::Finding;
 use crate::exec::world::World;
 use crate::model::facts::{Drbd, Facts};
 use crate::model::request::{Armed, Request};
 use crate::node::Node;
+use crate::node::cib::Control;
 use crate::placement::Resource;
 use crate::state::ledger::Ledger;
 
@@ -141,4 +142,14 @@ pub(crate) fn not_simulated(what: &str) -> Error {
         format!("{what} is not available on a simulated cluster"),
     )
     .remedy("test it on real nodes")
+}
+
+/// What a node shows of the programs that may control one of its resources.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Controllers {
+    /// The answer of the local agent.
+    pub(crate) agent: Option<ResourceStatus>,
+    /// An agent has noted that etcd has a record of the resource.
+    pub(crate) has_noted_record: bool,
+    pub(crate) pacemaker: Option<Control>,
 }

@@ -12,6 +12,9 @@ use serde::Deserialize;
 
 use crate::secret;
 
+/// Set for programs that the helper runs: DRBD waits for its handler, so they must not wait for DRBD.
+pub const INSIDE_HANDLER: &str = "FAILOVER_INSIDE_HANDLER";
+
 /// The maximum time for a user's program if the file has no value.
 const DEADLINE_S: u64 = 10;
 
@@ -103,7 +106,7 @@ fn run(argv: &[String], deadline: Duration) -> Result<u8, String> {
     let (program, arguments) = argv.split_first().ok_or("no program")?;
     let mut command = Command::new(program);
     // `failover` refuses to work inside a handler: the kernel would wait for itself.
-    command.args(arguments).env(super::INSIDE_HANDLER, "1");
+    command.args(arguments).env(INSIDE_HANDLER, "1");
     let ran = program::run(&mut command, deadline).map_err(|e| e.to_string())?;
     let output = match &ran.said[..] {
         "" => String::new(),

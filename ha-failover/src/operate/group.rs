@@ -6,8 +6,9 @@ use std::thread;
 
 use super::attestation::ActivePeers;
 use super::driver;
+use super::execute::execute;
 use super::parallel::{GroupReport, in_parallel};
-use super::perform::{execute, internal};
+use super::perform::internal;
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, Sink, sink_to};
 use crate::base::child;
 use crate::base::error::{Error, ErrorKind, Result};

@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
-use super::bystanders::Bystanders;
-use super::peer_checks::accept_sources;
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, lock};
 use super::stopping::{BestEffort, needs_no_records};
 use crate::base::error::{Error, ErrorKind, Result};
@@ -18,7 +16,7 @@ use crate::exec::{Control, Executor, Outcome};
 use crate::model::action::{Action, are_off};
 use crate::model::evidence::{FenceEvidence, Fencer, Power};
 use crate::model::facts::{ContainerFacts, Facts};
-use crate::model::plan::{EvidenceNeed, Plan, Runnable, Step};
+use crate::model::plan::{EvidenceNeed, Runnable, Step};
 use crate::model::request::{Armed, Request};
 use crate::placement::Resource;
 use crate::{exec, planner};
@@ -99,56 +97,6 @@ pub(super) fn fencing_timeout(cluster: &Cluster, resource: &Resource) -> Duratio
 
 pub(super) fn internal(text: &str) -> Error {
     Error::new(ErrorKind::Observe, format!("internal: {text}"))
-}
-
-/// Runs a plan after reporting it, with the lock held.
-pub(super) fn execute(
-    cluster: &Cluster,
-    node: &mut dyn Backend,
-    facts: Facts,
-    plan: Plan,
-    request: &Request,
-    reporter: &mut Reporter<'_>,
-) -> Result<Report> {
-    let report = |outcome| Report::new(&reporter.resource, outcome, Duration::ZERO);
-    if plan.is_empty() {
-        return nothing_to_do(node, facts, request).map(report);
-    }
-    if cluster.guard.is_interrupted() {
-        return Ok(report(Outcome::not_begun()));
-    }
-    accept_sources(cluster, node.resource(), request)?;
-    let needs = plan.evidence().to_vec();
-    if needs.is_empty() {
-        let runnable = plan
-            .ready()
-            .map_err(|_| internal("the plan needs evidence and does not say so"))?;
-        return perform(cluster, node, runnable, &facts, request, reporter);
-    }
-    let mut bystanders = Bystanders::of(cluster, &facts.resource, request, &needs);
-    let evidence = obtain_evidence(cluster, node.resource(), request, &needs, reporter);
-    let result = evidence.and_then(|evidence| {
-        bystanders.resume(cluster, &evidence, reporter);
-        perform_fenced(cluster, node, evidence, &facts, request, reporter)
-    });
-    bystanders.report(result)
-}
-
-/// Ends a request whose plan is empty, and an interrupted run of it.
-fn nothing_to_do(node: &mut dyn Backend, facts: Facts, request: &Request) -> Result<Outcome> {
-    if *request == Request::Reload
-        && let Some(node) = node.host()
-    {
-        crate::node::purge_secrets(node, &facts)?;
-        node.note_conf_if_running(&facts);
-    }
-    if let Some(open) = facts.open.filter(|open| open.request == request.name()) {
-        let closed = exec::close(node, &open);
-        if !needs_no_records(request) {
-            closed?;
-        }
-    }
-    Ok(Outcome::Done)
 }
 
 /// Plans again after the nodes are proved to be off, and runs that plan.
@@ -366,4 +314,25 @@ fn replan_with(
         report.advice = Some(format!("{} now", are_off(&off)));
     }
     Ok(Err(Box::new(report)))
+}
+
+/// Ends a request whose plan is empty, and an interrupted run of it.
+pub(super) fn nothing_to_do(
+    node: &mut dyn Backend,
+    facts: Facts,
+    request: &Request,
+) -> Result<Outcome> {
+    if *request == Request::Reload
+        && let Some(node) = node.host()
+    {
+        crate::node::purge_secrets(node, &facts)?;
+        node.note_conf_if_running(&facts);
+    }
+    if let Some(open) = facts.open.filter(|open| open.request == request.name()) {
+        let closed = exec::close(node, &open);
+        if !needs_no_records(request) {
+            closed?;
+        }
+    }
+    Ok(Outcome::Done)
 }

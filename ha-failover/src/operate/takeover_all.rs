@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::attestation::ActivePeers;
+use super::execute::execute;
 use super::parallel::{GroupReport, Patience, in_turn, width};
-use super::perform::{complete_request, execute, obtain_evidence, perform_fenced};
+use super::perform::{complete_request, obtain_evidence, perform_fenced};
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, Sink, sink_to};
 use super::{automatic, driver};
 use crate::base::child;

@@ -9,10 +9,10 @@ use std::time::Duration;
 use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-use super::Reuse;
 use crate::base::files::{make_dirs, read_json, write_json};
 use crate::base::finding::Finding;
 use crate::base::runtime;
+use crate::model::preflight::Reuse;
 
 const DIR: &str = runtime_path!("preflight");
 

@@ -1,6 +1,7 @@
 //! Checks the containers' requirements on a standby.
 
 mod needs;
+mod paths;
 mod tree;
 
 use std::cell::OnceCell;
@@ -9,13 +10,14 @@ use std::path::{Path, PathBuf};
 use ha_container::Usage;
 use lxc_rs::{ConfigChecker, ConfigFile, Problem};
 
+use super::bounded;
 use super::cache::{self, Entry};
+use super::report::{Report, Reports, Subject, is_active};
 use super::requirements::leads_into;
-use super::{Published, Report, Reports, Reuse, Subject, bounded, is_active};
 use crate::base::error::chain;
 use crate::base::finding::{Code, Finding};
 use crate::control::cluster::Cluster;
-use crate::model::preflight::{Requirements, Setting};
+use crate::model::preflight::{Published, Requirements, Reuse, Setting};
 use needs::Machine;
 
 /// Reports on the resources for which this node is a standby with known requirements.

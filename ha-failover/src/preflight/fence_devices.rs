@@ -6,9 +6,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::cache::{self, Entry};
-use super::{Reports, Reuse, Subject};
+use super::report::{Reports, Subject};
 use crate::base::finding::{Code, Finding};
 use crate::control::cluster::Cluster;
+use crate::model::preflight::Reuse;
 use crate::placement::{Fence, Resource};
 
 /// The wait for a test when an expired result can be shown instead.

@@ -12,12 +12,14 @@ use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use node_ops::mounts::{self, Mount};
 
-use super::{Published, reserve};
+use super::report::is_active;
 use crate::base::finding::{Code, Finding, Severity};
 use crate::base::remedy::{Subcommand as Run, advice};
+use crate::base::reserve;
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
 use crate::model::facts::Facts;
+use crate::model::preflight::Published;
 use crate::node::probe::{self, NetworkFault};
 use crate::placement::{ClientNetwork, Resource};
 
@@ -64,9 +66,7 @@ impl<'a> Host<'a> {
             .map(|it| super::requirements::links(it, resource))
             .unwrap_or_default();
         // A standby reports a missing link among the requirements.
-        links.retain(|link| {
-            super::is_active(facts) || Path::new("/sys/class/net").join(link).exists()
-        });
+        links.retain(|link| is_active(facts) || Path::new("/sys/class/net").join(link).exists());
         let mut networks = resource.client_networks_with(&links);
         let has_one_elsewhere =
             |name: &&String| known.is_some_and(|it| it.with_uplink.contains(name));

@@ -11,12 +11,12 @@ use ha_container::Usage;
 use lxc_rs::{ConfigFile, Container, IdMap, LxcPath, Outcome, StartOptions};
 
 use super::cache::{self, Entry};
-use super::{Published, Reports, Reuse, Subject, is_active};
+use super::report::{Reports, Subject, is_active};
 use crate::base::error::{Result, chain};
 use crate::base::finding::{Code, Finding};
 use crate::base::runtime;
 use crate::control::cluster::Cluster;
-use crate::model::preflight::Requirements;
+use crate::model::preflight::{Published, Requirements, Reuse};
 use crate::model::readiness::Blocks;
 use crate::placement::Resource;
 use crate::state::lock::Lock;

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use ha_container::{MountEntry, Usage, command_words, is_command};
 use lxc_rs::ConfigFile;
 
-use super::{Subject, authentication, bounded, cache};
+use super::report::Subject;
+use super::{authentication, bounded, cache};
 use crate::base::files::read_json;
 use crate::control::cluster::Cluster;
 use crate::model::preflight::{Published, Requirements, Setting};

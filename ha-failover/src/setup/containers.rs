@@ -9,7 +9,7 @@ use bounded_read::Limit;
 use ha_container::{Role, Usage};
 use lxc_rs::{Container, LxcPath, State};
 
-use super::quoted;
+use super::quoting::quoted;
 use crate::base::duration;
 use crate::node::containers::static_addresses;
 use crate::node::holders::age;

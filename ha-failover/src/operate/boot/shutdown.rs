@@ -19,7 +19,8 @@ use crate::model::plan::Plan;
 use crate::model::request::Request;
 use crate::node::Node;
 use crate::operate::driver::{self, Prepared, Purpose};
-use crate::operate::perform::{execute, internal};
+use crate::operate::execute::execute;
+use crate::operate::perform::internal;
 use crate::operate::reporter::{OBSERVE_TIMEOUT, Reporter};
 use crate::placement::Placement;
 

@@ -16,7 +16,7 @@ use crate::model::request::Request;
 use crate::operate::attestation::ActivePeers;
 use crate::operate::automatic;
 use crate::operate::driver::{self, Prepared, Purpose};
-use crate::operate::perform::execute;
+use crate::operate::execute::execute;
 use crate::operate::reporter::{OBSERVE_TIMEOUT, Reporter};
 
 /// The number of attempts to start a resource.

@@ -11,7 +11,7 @@ use ha_container::{MountEntry, Role, Usage, is_command};
 use nix::unistd::{AccessFlags, access};
 use node_ops::links::Link;
 
-use super::tree::{located, resolve_in};
+use super::paths::{located, resolve_in};
 use crate::base::finding::{Code, Finding};
 use crate::model::preflight::Setting;
 use crate::preflight::requirements::leads_into;
