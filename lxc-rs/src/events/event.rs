@@ -4,6 +4,9 @@ use std::process::ExitStatus;
 
 use crate::state::State;
 
+/// The name of the call in errors of the stream.
+pub(super) const CALL: &str = "events";
+
 /// A change of a container.
 ///
 /// With the feature `serde`, its JSON is one of:

@@ -19,6 +19,7 @@ use std::{fmt, io};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
+use self::event::CALL;
 pub use self::event::StateEvent;
 use self::queue::{Item, Queue};
 #[cfg(feature = "tokio")]
@@ -29,8 +30,6 @@ use crate::list;
 use crate::path::{self, LxcPath};
 use crate::state::State;
 use crate::sys::Library;
-
-const CALL: &str = "events";
 
 /// How long reading the initial states may take on a very busy machine.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);

@@ -16,8 +16,7 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::EventFd;
 
-use super::CALL;
-use super::event::StateEvent;
+use super::event::{CALL, StateEvent};
 use super::model::Model;
 use super::queue::{Item, Queue, eventfd};
 use super::source::Source;
