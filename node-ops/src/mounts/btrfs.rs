@@ -1,13 +1,16 @@
-//! Recognises a Btrfs on a device.
+//! Recognises a Btrfs on a device, and lists the devices of a mounted one.
 
 use std::ffi::{OsStr, OsString};
 use std::fmt;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
+
+use super::mount::DeviceNumber;
 use crate::error::{Error, ErrorKind, Result};
 
 /// UUID of a Btrfs file system.
@@ -127,6 +130,34 @@ pub(crate) fn parse(block: &[u8]) -> Option<BtrfsOnDevice> {
         devices: word(136)?,
         label: OsStr::from_bytes(&label[..end]).to_owned(),
     })
+}
+
+/// The block devices that the kernel uses for a mounted Btrfs.
+pub(crate) fn devices_of(fsid: Fsid) -> Result<Vec<DeviceNumber>> {
+    let dir = PathBuf::from(format!("/sys/fs/btrfs/{fsid}/devices"));
+    let wrap = Error::path("list devices in", &dir);
+    let mut devices = Vec::new();
+    for entry in fs::read_dir(&dir).map_err(&wrap)? {
+        let file = entry.map_err(&wrap)?.path().join("dev");
+        let text = bounded_read::read_to_string(&file, Limit::KERNEL)
+            .map_err(Error::path("read", &file))?;
+        let number = text.trim().split_once(':').and_then(|(major, minor)| {
+            Some(DeviceNumber {
+                major: major.parse().ok()?,
+                minor: minor.parse().ok()?,
+            })
+        });
+        devices.push(number.ok_or_else(|| {
+            let text = "not a device number";
+            Error::message(
+                ErrorKind::Malformed,
+                "read",
+                file.display().to_string(),
+                text,
+            )
+        })?);
+    }
+    Ok(devices)
 }
 
 #[cfg(test)]

@@ -3,10 +3,9 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use super::btrfs::Fsid;
+use super::btrfs::{Fsid, devices_of};
 use super::mount::DeviceNumber;
 use super::table::table;
-use super::verbs::devices_of;
 use crate::error::{ErrorKind, Result};
 use crate::shown;
 

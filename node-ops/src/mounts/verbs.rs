@@ -7,13 +7,12 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-use bounded_read::Limit;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::mount::{MntFlags, umount2};
 use nix::sys::stat::Mode;
 
-use super::btrfs::{Fsid, find_btrfs};
+use super::btrfs::{Fsid, devices_of, find_btrfs};
 use super::copies::mounted_copy;
 use super::mount::{DeviceNumber, Mount, has_option};
 use super::source::check_device;
@@ -344,34 +343,6 @@ pub(super) fn kernel_log(fs: &OwnedFd) -> String {
         );
     }
     lines.join("; ")
-}
-
-/// The block devices that the kernel uses for a mounted Btrfs.
-pub(crate) fn devices_of(fsid: Fsid) -> Result<Vec<DeviceNumber>> {
-    let dir = PathBuf::from(format!("/sys/fs/btrfs/{fsid}/devices"));
-    let wrap = Error::path("list devices in", &dir);
-    let mut devices = Vec::new();
-    for entry in fs::read_dir(&dir).map_err(&wrap)? {
-        let file = entry.map_err(&wrap)?.path().join("dev");
-        let text = bounded_read::read_to_string(&file, Limit::KERNEL)
-            .map_err(Error::path("read", &file))?;
-        let number = text.trim().split_once(':').and_then(|(major, minor)| {
-            Some(DeviceNumber {
-                major: major.parse().ok()?,
-                minor: minor.parse().ok()?,
-            })
-        });
-        devices.push(number.ok_or_else(|| {
-            let text = "not a device number";
-            Error::message(
-                ErrorKind::Malformed,
-                "read",
-                file.display().to_string(),
-                text,
-            )
-        })?);
-    }
-    Ok(devices)
 }
 
 /// Unmounts the file system at `target`; if there are several, the last one.
