@@ -4,6 +4,7 @@ mod expect;
 mod parse;
 mod parse_checked;
 mod parse_steps;
+mod perform;
 mod play;
 mod session;
 mod shape;
@@ -14,8 +15,8 @@ use std::time::Duration;
 use serde_json::Value;
 
 pub use self::parse::ParseError;
+pub(crate) use self::perform::{inject, run};
 pub use self::play::{Played, Player};
-pub(crate) use self::play::{inject, run};
 pub use self::shape::Shape;
 pub(crate) use self::writer::install_server;
 

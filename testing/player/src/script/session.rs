@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use testkit::Cluster;
 
-use super::play::{inject, run};
+use super::perform::{inject, run};
 use super::writer::Writer;
 use super::{Action, Awaited, Fault, Place, Player, Script, Shape};
 use crate::site::Site;
