@@ -38,11 +38,13 @@ pub fn on_event(event: &str, object: &str, peer: Option<IpAddr>) -> io::Result<b
     let dir = &runtime::resolve(DIR);
     match event {
         // A leftover pause would stall this resync for good.
-        "before-resync-target" => Marker::create_target(dir, object).map(|()| any_pause_noted()),
-        "before-resync-source" => {
-            Marker::create_source(dir, object, peer).map(|()| any_pause_noted())
+        "before-resync-target" => {
+            Marker::create_for_resync_target(dir, object).map(|()| any_pause_noted())
         }
-        "unfence-peer" => Marker::create_source(dir, object, peer).map(|()| true),
+        "before-resync-source" => {
+            Marker::create_for_resync_source(dir, object, peer).map(|()| any_pause_noted())
+        }
+        "unfence-peer" => Marker::create_for_resync_source(dir, object, peer).map(|()| true),
         "after-resync-target" => Ok(true),
         _ => Ok(false),
     }

@@ -571,7 +571,7 @@ impl Executor {
         let evidence = &self.runnable.evidence;
         let mut needs = plan.evidence.iter();
         let proved = if action.needs_evidence() {
-            needs.try_for_each(|need| FenceEvidence::check(evidence, &need.node))
+            needs.try_for_each(|need| FenceEvidence::check_peer_is_off(evidence, &need.node))
         } else {
             Ok(())
         };

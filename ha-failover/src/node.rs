@@ -305,18 +305,20 @@ impl Node {
     pub fn lock(&self, what: &str) -> Result<Arc<Lock>> {
         StateDir::open(&self.local.state_dir, &self.resource.name)?;
         let lock = Arc::new(Lock::take(self.state.path(), what)?);
-        marker::clear(&runtime::resolve(FENCED_DIR), &self.resource.name).map_err(|e| {
-            Error::io(
-                ErrorKind::State,
-                format!(
-                    "{}: cannot be removed",
-                    runtime::resolve(FENCED_DIR)
-                        .join(&self.resource.name)
-                        .display()
-                ),
-                e,
-            )
-        })?;
+        marker::remove_stale_markers(&runtime::resolve(FENCED_DIR), &self.resource.name).map_err(
+            |e| {
+                Error::io(
+                    ErrorKind::State,
+                    format!(
+                        "{}: cannot be removed",
+                        runtime::resolve(FENCED_DIR)
+                            .join(&self.resource.name)
+                            .display()
+                    ),
+                    e,
+                )
+            },
+        )?;
         *self.lock.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&lock);
         Ok(lock)
     }

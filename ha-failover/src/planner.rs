@@ -49,7 +49,7 @@ const QUICK_STEP_DEADLINE: Duration = Duration::from_secs(60);
 
 /// The requests whose interruption explains why a node is Primary although its ledger does not name
 /// it as the owner.
-const REQUESTS_EXPLAINING_PRIMARY: [&str; 6] = [
+const REQUESTS_EXCUSING_UNRECORDED_PRIMARY: [&str; 6] = [
     "initialize",
     "start",
     "handover",
@@ -67,79 +67,79 @@ const REQUESTS_EXPLAINING_PRIMARY: [&str; 6] = [
 /// A [`Refusal`] when at least one finding is an error.
 pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Plan, Refusal> {
     let mut planner = Planner::new(facts, resource, request);
-    if planner.check_preconditions(request) && planner.check_is_managed(request) {
+    if planner.check_preconditions(request) && planner.check_not_handed_back(request) {
         if matches!(
             request,
             Request::Start | Request::Handover { .. } | Request::Takeover(_)
         ) {
-            planner.replace_missing_helper();
+            planner.replace_missing_usermode_helper();
         }
         match request {
-            Request::Prepare => planner.configure(true, resource.deadlines.connect),
-            Request::Up => planner.configure(false, resource.deadlines.connect),
-            Request::Boot => planner.configure(false, resource.deadlines.boot),
-            Request::Partition { erase } => planner.partition(erase.is_some()),
-            Request::WipeMetadata { erase } => planner.wipe_metadata(erase.is_some()),
+            Request::Prepare => planner.plan_bring_up(true, resource.deadlines.connect),
+            Request::Up => planner.plan_bring_up(false, resource.deadlines.connect),
+            Request::Boot => planner.plan_bring_up(false, resource.deadlines.boot),
+            Request::Partition { erase } => planner.plan_partition(erase.is_some()),
+            Request::WipeMetadata { erase } => planner.plan_wipe_metadata(erase.is_some()),
             Request::ResolveSplitBrain {
                 victim,
                 keep,
                 accept,
-            } => planner.resolve_split_brain(victim, keep.as_deref(), accept),
-            Request::Snapshot { container, name } => planner.snapshot(container, name),
+            } => planner.plan_split_brain_resolution(victim, keep.as_deref(), accept),
+            Request::Snapshot { container, name } => planner.plan_snapshot(container, name),
             Request::RestoreSnapshot {
                 container,
                 name,
                 into,
-            } => planner.restore_snapshot(container, name, into),
+            } => planner.plan_snapshot_restore(container, name, into),
             Request::DeleteSnapshot { container, name } => {
-                planner.delete_snapshot(container, name);
+                planner.plan_snapshot_deletion(container, name);
             }
             Request::Grow {
                 peer_offers,
                 wait_sync,
-            } => planner.grow(*peer_offers, *wait_sync),
-            Request::StopContainer { container } => planner.stop_container(container),
-            Request::StartContainer { container } => planner.start_container(container),
+            } => planner.plan_store_growth(*peer_offers, *wait_sync),
+            Request::StopContainer { container } => planner.plan_container_stop(container),
+            Request::StartContainer { container } => planner.plan_container_start(container),
             Request::Rollback {
                 container,
                 name,
                 keep_as,
-            } => planner.rollback(container, name, keep_as),
+            } => planner.plan_rollback_to_snapshot(container, name, keep_as),
             Request::RemoveContainer { container, erase } => {
-                planner.remove_container(container, erase)
+                planner.plan_container_removal(container, erase)
             }
-            Request::Adopt => planner.adopt(),
-            Request::HandBack => planner.hand_back(),
-            Request::Down => planner.down(),
+            Request::Adopt => planner.plan_adopt(),
+            Request::HandBack => planner.plan_hand_back(),
+            Request::Down => planner.plan_down(),
             Request::Initialize {
                 wait_sync,
                 zeroed,
                 node_size,
-            } => planner.initialize(*wait_sync, *zeroed, *node_size),
-            Request::Start => planner.start(),
-            Request::Stop => planner.stop(),
-            Request::StopFailingWrites { accept } => planner.stop_failing_writes(accept),
+            } => planner.plan_initialize(*wait_sync, *zeroed, *node_size),
+            Request::Start => planner.plan_start_resource(),
+            Request::Stop => planner.plan_stop_resource(),
+            Request::StopFailingWrites { accept } => planner.plan_stop_failing_held_writes(accept),
             Request::Release {
                 to,
                 peer_placement,
                 peer_armed,
-            } => planner.release(to.as_deref(), peer_placement.as_deref(), peer_armed),
-            Request::Resync { .. } => planner.resync(),
-            Request::Reload => planner.reload(),
+            } => planner.plan_release_to_peer(to.as_deref(), peer_placement.as_deref(), peer_armed),
+            Request::Resync { .. } => planner.plan_resync_from_peer(),
+            Request::Reload => planner.plan_config_reload(),
             Request::Restart {
                 container,
                 if_ended,
-            } => planner.restart(container, *if_ended),
+            } => planner.plan_container_restart(container, *if_ended),
             Request::Handover {
                 peer_placement,
                 power,
                 rolls_back,
-            } => planner.handover(peer_placement.as_deref(), power, *rolls_back),
-            Request::Takeover(takeover) => planner.takeover(takeover),
+            } => planner.plan_handover_to_this_node(peer_placement.as_deref(), power, *rolls_back),
+            Request::Takeover(takeover) => planner.plan_takeover(takeover),
         }
     }
     if matches!(request, Request::Stop | Request::StopFailingWrites { .. }) {
-        planner.deactivate_after_stop();
+        planner.add_deactivate_hook_after_stop();
     }
     let resumes = facts.open.as_ref().map(|open| {
         format!(
@@ -155,7 +155,7 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
         resource: resource.name.clone(),
         findings,
     };
-    let objections = planner.errors_from_answers();
+    let objections = planner.errors_from_peer_and_host_answers();
     let mut findings = planner.findings;
     if settle(&mut findings) {
         return Err(refusal(findings));
@@ -164,13 +164,17 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
         return Err(refusal(objections));
     }
     #[cfg(test)]
-    seeded::apply_fault(&mut planner.steps, &mut planner.undo, &mut planner.evidence);
+    seeded::apply_fault(
+        &mut planner.steps,
+        &mut planner.rollback_steps,
+        &mut planner.fence_evidence_needs,
+    );
     let mut steps = planner.steps;
     for step in &mut steps {
         step.predicted_ms = facts.timings.get(step.action.name()).copied();
     }
-    let mut lasting = planner.lasting;
-    if planner.undo.is_empty() && steps.len() > 1 {
+    let mut lasting = planner.irreversible_changes;
+    if planner.rollback_steps.is_empty() && steps.len() > 1 {
         lasting.retain(|lasts| lasts.what != Irreversible::StepsDone);
         lasting.push(Lasts {
             what: Irreversible::StepsDone,
@@ -182,12 +186,12 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
         resource: resource.name.clone(),
         node: facts.node.clone(),
         boot_id: facts.boot_id.clone(),
-        evidence: planner.evidence,
+        evidence: planner.fence_evidence_needs,
         findings,
         steps,
-        undo: planner.undo,
+        undo: planner.rollback_steps,
         lasting,
-        before: planner.before,
+        before: planner.rollback_baseline,
         resumes,
     })
 }
@@ -206,11 +210,11 @@ pub(crate) fn placement_findings(facts: &Facts, resource: &Resource) -> Vec<Find
     let mut planner = Planner::new(facts, resource, &request);
     if planner.check_preconditions(&request) {
         if request == Request::Adopt {
-            planner.adopt();
+            planner.plan_adopt();
         } else {
-            planner.configure(request == Request::Prepare, QUICK_STEP_DEADLINE);
+            planner.plan_bring_up(request == Request::Prepare, QUICK_STEP_DEADLINE);
             if resource.has_data(&facts.node) {
-                planner.check_startable();
+                planner.check_service_can_start();
             }
         }
     }
@@ -226,7 +230,8 @@ pub(crate) fn placement_findings(facts: &Facts, resource: &Resource) -> Vec<Find
         resource,
         &facts.node,
     ));
-    // `prepare` and `up` make the mount point.
+    // A missing mount point is no problem while the resource is down, because `prepare` and `up`
+    // create it. "Nothing to do" is no problem either.
     findings.retain(|f| {
         let will_be_created = f.code == Code::MountPointMissing && facts.drbd.is_none();
         !will_be_created && f.code != Code::NothingToDo
@@ -263,13 +268,13 @@ struct Planner<'a> {
     findings: Vec<Finding>,
     steps: Vec<Step>,
     /// The rollback, in the order in which it runs.
-    undo: Vec<Undo>,
+    rollback_steps: Vec<Undo>,
     /// The changes that the rollback does not revert.
-    lasting: Vec<Lasts>,
+    irreversible_changes: Vec<Lasts>,
     /// The nodes that must be proved off before the plan may run.
-    evidence: Vec<EvidenceNeed>,
+    fence_evidence_needs: Vec<EvidenceNeed>,
     /// The state that the rollback restores.
-    before: Before,
+    rollback_baseline: Before,
 }
 
 impl<'a> Planner<'a> {
@@ -279,15 +284,15 @@ impl<'a> Planner<'a> {
             resource,
             findings: Vec::new(),
             steps: Vec::new(),
-            undo: Vec::new(),
-            lasting: Vec::new(),
-            evidence: Vec::new(),
-            before: rollback_baseline(facts, request.name()),
+            rollback_steps: Vec::new(),
+            irreversible_changes: Vec::new(),
+            fence_evidence_needs: Vec::new(),
+            rollback_baseline: rollback_baseline(facts, request.name()),
         }
     }
 
     /// Adds a finding that refuses the request.
-    fn error(
+    fn add_error(
         &mut self,
         code: Code,
         subject: impl Into<String>,
@@ -295,7 +300,7 @@ impl<'a> Planner<'a> {
         remedy: impl Into<Advice>,
     ) {
         #[cfg(test)]
-        if seeded::ignores(code) {
+        if seeded::fault_ignores_error(code) {
             return;
         }
         self.findings.push(Finding::new(
@@ -308,7 +313,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Adds a finding that is shown with the plan, and does not refuse the request.
-    fn warn(
+    fn add_warning(
         &mut self,
         code: Code,
         subject: impl Into<String>,
@@ -327,14 +332,14 @@ impl<'a> Planner<'a> {
     fn add_findings(&mut self, findings: impl IntoIterator<Item = Finding>) {
         for f in findings {
             match f.severity {
-                Severity::Error => self.error(f.code, &f.subject, &f.evidence, f.advice()),
+                Severity::Error => self.add_error(f.code, &f.subject, &f.evidence, f.advice()),
                 Severity::Warning => self.findings.push(f),
             }
         }
     }
 
     /// Returns the remedy "run this subcommand for this resource on this node".
-    fn remedy_here(&self, subcommand: Subcommand) -> Remedy {
+    fn remedy_on_this_node(&self, subcommand: Subcommand) -> Remedy {
         subcommand.of(&self.resource.name).on(&self.facts.node)
     }
 
@@ -366,7 +371,7 @@ impl<'a> Planner<'a> {
 
     fn add_step(&mut self, action: Action, deadline: Duration) {
         // An unreadable ledger must not be overwritten, so steps that only update records are left
-        // out. `check_unreadable` reports the ledger.
+        // out. `report_unreadable_facts` reports the ledger.
         if action.only_records() && self.facts.ledger_unseen() {
             return;
         }
@@ -441,18 +446,19 @@ impl<'a> Planner<'a> {
             Action::StopContainer { name } => container(name).and_then(|c| resource.stops_after(c)),
             _ => None,
         };
-        self.undo.insert(0, undo);
+        self.rollback_steps.insert(0, undo);
     }
 
     /// Adds `action` at the end of the rollback. The entry applies once the step at index
     /// `from_step` has started.
     fn append_to_rollback(&mut self, from_step: usize, action: Action, deadline: Duration) {
-        self.undo.push(Undo::new(from_step, action, deadline));
+        self.rollback_steps
+            .push(Undo::new(from_step, action, deadline));
     }
 
     /// Declares a change that the rollback cannot revert once the next added step has started.
     fn mark_irreversible(&mut self, what: Irreversible) {
-        self.lasting.push(Lasts {
+        self.irreversible_changes.push(Lasts {
             what,
             once_begun: self.steps.len(),
         });
@@ -467,7 +473,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Whether the operation journal ends in an unfinished operation with this request name.
-    fn has_interrupted(&self, request: &str) -> bool {
+    fn has_interrupted_operation(&self, request: &str) -> bool {
         self.facts
             .open
             .as_ref()

@@ -67,7 +67,7 @@ fn peer_is_proved_off_even_if_the_local_fence_device_is_unreachable() {
     for own in ["exit 0", "exit 1", "exec sleep 600"] {
         let resource = command(&format!("[ $0 = node2 ] && {own}; exit 2"), "exit 0");
         let evidence = FenceEvidence::seen(&mut on_node2(&resource), "node1").unwrap();
-        assert!(!evidence.switched_off());
+        assert!(!evidence.has_powered_node_off());
     }
 }
 

@@ -96,19 +96,19 @@ impl fmt::Display for Attestation {
 pub struct FenceEvidence {
     /// The node that is off.
     node: String,
-    proof: Proof,
+    proof: PowerOffProof,
     /// When the evidence was obtained, by the wall clock. It is only displayed.
     at: String,
-    /// When the evidence was obtained, in milliseconds since boot. [`FenceEvidence::VALID`] counts
-    /// from then.
+    /// When the evidence was obtained, in milliseconds since boot. The evidence expires
+    /// [`FenceEvidence::VALID`] later.
     #[serde(skip)]
-    obtained_ms: u64,
+    obtained_ms_since_boot: u64,
 }
 
 /// How a node was shown to be off.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case", tag = "kind")]
-enum Proof {
+enum PowerOffProof {
     /// The fence agent `agent` has switched the node off and read that back. `before` is the power
     /// state that it reported first.
     Fenced { before: Power, agent: String },
@@ -120,14 +120,14 @@ impl FenceEvidence {
     /// How long evidence is valid: a node that was off can be switched on again.
     pub const VALID: Duration = Duration::from_secs(120);
 
-    fn new(node: &str, proof: Proof) -> Self {
+    fn new(node: &str, proof: PowerOffProof) -> Self {
         FenceEvidence {
             node: node.to_owned(),
             proof,
             at: format!("{:.3}", jiff::Timestamp::now()),
             // If the clock cannot be read, the evidence is dated at boot, so that it errs towards
             // having expired.
-            obtained_ms: since_boot().unwrap_or_default(),
+            obtained_ms_since_boot: since_boot().unwrap_or_default(),
         }
     }
 
@@ -149,7 +149,7 @@ impl FenceEvidence {
         match fencer.status(node)? {
             Power::Off => Ok(FenceEvidence::new(
                 node,
-                Proof::Fenced {
+                PowerOffProof::Fenced {
                     before,
                     agent: fencer.describe().replace("{node}", node),
                 },
@@ -188,7 +188,7 @@ impl FenceEvidence {
     ///
     /// A wrong attestation causes a split brain.
     pub fn attested(node: &str, text: Attestation) -> Self {
-        FenceEvidence::new(node, Proof::Attested { text })
+        FenceEvidence::new(node, PowerOffProof::Attested { text })
     }
 
     /// Copies the evidence, with its age, for another thread or plan in this crate. The type is not
@@ -198,7 +198,7 @@ impl FenceEvidence {
             node: self.node.clone(),
             proof: self.proof.clone(),
             at: self.at.clone(),
-            obtained_ms: self.obtained_ms,
+            obtained_ms_since_boot: self.obtained_ms_since_boot,
         }
     }
 
@@ -212,12 +212,15 @@ impl FenceEvidence {
     /// Whether the evidence has expired at `now_ms`, in milliseconds since boot including
     /// suspension.
     fn has_expired_at(&self, now_ms: u64) -> bool {
-        Duration::from_millis(now_ms.saturating_sub(self.obtained_ms)) >= Self::VALID
+        Duration::from_millis(now_ms.saturating_sub(self.obtained_ms_since_boot)) >= Self::VALID
     }
 
-    /// Checks that `evidence` proves now that `peer` is off; otherwise returns the failure of the
-    /// step that needs it.
-    pub(crate) fn check(evidence: &[Self], peer: &str) -> std::result::Result<(), Failure> {
+    /// Checks that `evidence` contains an unexpired proof that `peer` is off. The error fails the
+    /// plan step that needs the proof.
+    pub(crate) fn check_peer_is_off(
+        evidence: &[Self],
+        peer: &str,
+    ) -> std::result::Result<(), Failure> {
         let Some(evidence) = evidence.iter().find(|e| e.node == peer) else {
             let text = format!("no evidence that {peer} is off");
             return Err(Failure::new(FailureKind::Failed, text));
@@ -235,7 +238,10 @@ impl FenceEvidence {
     #[cfg(test)]
     pub(crate) fn aged(mut self, age: Duration) -> Self {
         let age = u64::try_from(age.as_millis()).expect("a short time");
-        self.obtained_ms = self.obtained_ms.checked_sub(age).expect("a short time ago");
+        self.obtained_ms_since_boot = self
+            .obtained_ms_since_boot
+            .checked_sub(age)
+            .expect("a short time ago");
         self
     }
 
@@ -247,26 +253,26 @@ impl FenceEvidence {
 
     /// Whether obtaining the evidence powered the node off: it was on before, or its state was
     /// unknown.
-    pub(crate) fn switched_off(&self) -> bool {
-        matches!(&self.proof, Proof::Fenced { before, .. } if *before != Power::Off)
+    pub(crate) fn has_powered_node_off(&self) -> bool {
+        matches!(&self.proof, PowerOffProof::Fenced { before, .. } if *before != Power::Off)
     }
 
     /// Whether the evidence is only an operator's attestation.
     #[must_use]
     pub fn is_attested(&self) -> bool {
-        matches!(self.proof, Proof::Attested { .. })
+        matches!(self.proof, PowerOffProof::Attested { .. })
     }
 }
 
 impl fmt::Display for FenceEvidence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.proof {
-            Proof::Fenced { before, agent } => write!(
+            PowerOffProof::Fenced { before, agent } => write!(
                 f,
                 "{} was {before}, fenced by {agent}, confirmed off",
                 self.node
             ),
-            Proof::Attested { text } => write!(f, "{} is off, attested: {text}", self.node),
+            PowerOffProof::Attested { text } => write!(f, "{} is off, attested: {text}", self.node),
         }
     }
 }
@@ -314,7 +320,7 @@ mod tests {
     fn fence_evidence_holds_only_for_its_node_and_expires() {
         let evidence = || FenceEvidence::attested("node1", Attestation::new("Ann: off").unwrap());
         let why = |evidence: &[FenceEvidence], peer: &str| {
-            let checked = FenceEvidence::check(evidence, peer);
+            let checked = FenceEvidence::check_peer_is_off(evidence, peer);
             checked.map_err(|failure| failure.message)
         };
         assert_eq!(why(&[evidence()], "node1"), Ok(()));
@@ -329,7 +335,7 @@ mod tests {
     fn evidence_ages_while_the_host_sleeps() {
         let text = Attestation::new("the test: it is off").unwrap();
         let mut evidence = FenceEvidence::attested("node1", text);
-        evidence.obtained_ms = 5_000;
+        evidence.obtained_ms_since_boot = 5_000;
         // The evidence expires 120 s after it was obtained, by the clock that also counts
         // suspension.
         assert!(!evidence.has_expired_at(5_000) && !evidence.has_expired_at(124_999));

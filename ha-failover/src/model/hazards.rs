@@ -41,7 +41,7 @@ impl Facts {
         let omitted = self
             .store
             .iter()
-            .flat_map(|it| it.omitted_by(resource, &self.lxcpath));
+            .flat_map(|it| it.containers_still_omitted(resource, &self.lxcpath));
         all.extend(omitted.map(|container| omitted_container(&container, resource, node)));
         all.extend(self.small_metadata());
         all.extend(self.damage());
@@ -89,7 +89,7 @@ impl Facts {
         self.drbd.as_ref().is_some_and(is_ready)
             && !self.ledger.handed_back
             && !self.ledger_unseen()
-            && self.lasting_proof().is_none()
+            && self.recorded_proof_of_current_data().is_none()
     }
 
     /// The verdict that this replica must not overwrite another.

@@ -15,7 +15,8 @@
 use crate::model::facts::Drbd;
 use crate::state::ledger::{Current, Ledger, OwnerRecord};
 
-/// A claim that a node is about to record, first in the store and then in its ledger.
+/// A node's claim to own the store. The node is about to record it, first in the store and then in
+/// its ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Claim {
     /// The epoch in which the node will own the store.
@@ -28,7 +29,7 @@ pub(crate) struct Claim {
 /// store.
 ///
 /// `boot_id` distinguishes a claim of this boot from one before a loss of power.
-pub(crate) fn claim(
+pub(crate) fn decide_claim(
     ledger: &Ledger,
     store: Option<&OwnerRecord>,
     node: &str,
@@ -43,7 +44,8 @@ pub(crate) fn claim(
         && ledger.serving
         && ledger.epoch == store_epoch
         && ledger.claimed_in.as_deref() == Some(boot_id);
-    // If the newer of the two records names this node, the same ownership continues.
+    // The ownership continues, without a new epoch, if the store's owner record names this node and
+    // the ledger is older than that record or names no other owner.
     let ownership_continues = store_names_node
         && (ledger.epoch < store_epoch || ledger.owner.as_deref().is_none_or(|o| o == node));
     let epoch = if is_recorded || (ownership_continues && !takeover) {
@@ -67,8 +69,8 @@ pub(crate) fn record_claim(ledger: &mut Ledger, node: &str, epoch: u64, boot_id:
 /// Records that `peer` owns the store: it was handed over, or the peer was seen to serve.
 pub(crate) fn record_peer_owns(ledger: &mut Ledger, peer: &str) {
     if ledger.owner.as_deref() != Some(peer) {
-        // The peer has claimed an epoch above all that it knows, which includes this node's last
-        // claim in the store.
+        // A new owner claims an epoch above the one in the store, where this node's last claim is
+        // recorded. So the peer's epoch is at least one higher than this ledger's.
         ledger.epoch = ledger.epoch.saturating_add(1);
         ledger.owner = Some(peer.to_owned());
         ledger.initializing = false;
@@ -137,7 +139,10 @@ mod tests {
     #[test]
     fn maximum_epoch_saturates_instead_of_wrapping() {
         let mut own_ledger = ledger(Some("node1"), u64::MAX, false);
-        assert_eq!(claim(&own_ledger, None, "node1", "b", true).epoch, u64::MAX);
+        assert_eq!(
+            decide_claim(&own_ledger, None, "node1", "b", true).epoch,
+            u64::MAX
+        );
         record_peer_owns(&mut own_ledger, "node2");
         assert_eq!(own_ledger.epoch, u64::MAX);
     }
@@ -149,22 +154,22 @@ mod tests {
         let mut own_ledger = ledger(Some("node1"), 5, true);
         own_ledger.claimed_in = Some("an earlier boot".into());
         let store = record("node1", 5);
-        let next = claim(&own_ledger, Some(&store), "node1", "b", true);
+        let next = decide_claim(&own_ledger, Some(&store), "node1", "b", true);
         assert_eq!((next.epoch, next.is_recorded), (6, false));
         // A start continues the same ownership.
         assert_eq!(
-            claim(&own_ledger, Some(&store), "node1", "b", false).epoch,
+            decide_claim(&own_ledger, Some(&store), "node1", "b", false).epoch,
             5
         );
         // A rerun of a takeover that was interrupted after both records.
         record_claim(&mut own_ledger, "node1", 6, "b");
-        let again = claim(&own_ledger, Some(&record("node1", 6)), "node1", "b", true);
+        let again = decide_claim(&own_ledger, Some(&record("node1", 6)), "node1", "b", true);
         assert_eq!((again.epoch, again.is_recorded), (6, true));
         // A takeover was interrupted after it wrote the store's record and before it wrote the
         // ledger.
         let behind = ledger(Some("node2"), 5, false);
         assert_eq!(
-            claim(&behind, Some(&record("node1", 6)), "node1", "b", true).epoch,
+            decide_claim(&behind, Some(&record("node1", 6)), "node1", "b", true).epoch,
             7
         );
     }
@@ -174,11 +179,11 @@ mod tests {
         // The store still names this node, and its ledger knows that the peer has owned it since.
         let own_ledger = ledger(Some("node2"), 6, false);
         assert_eq!(
-            claim(&own_ledger, Some(&record("node1", 5)), "node1", "b", false).epoch,
+            decide_claim(&own_ledger, Some(&record("node1", 5)), "node1", "b", false).epoch,
             7
         );
         assert_eq!(
-            claim(&Ledger::default(), None, "node1", "b", false).epoch,
+            decide_claim(&Ledger::default(), None, "node1", "b", false).epoch,
             1
         );
     }
@@ -229,7 +234,7 @@ mod tests {
                             record_takeover_start(&mut ledgers[actor]);
                         }
                         let owner = stored.as_ref().map(|s| s.owner.clone());
-                        let next = claim(
+                        let next = decide_claim(
                             &ledgers[actor],
                             stored.as_ref(),
                             NAMES[actor],

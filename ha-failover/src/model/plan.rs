@@ -377,7 +377,7 @@ impl Plan {
             return Err(self);
         }
         let mut plan = self;
-        for evidence in evidence.iter().filter(|e| e.switched_off()) {
+        for evidence in evidence.iter().filter(|e| e.has_powered_node_off()) {
             let off = Irreversible::PeerOff {
                 node: evidence.node().to_owned(),
             };

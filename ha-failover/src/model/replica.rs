@@ -72,7 +72,8 @@ pub enum Behind<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Doubt {
-    /// The agent may have let the peer continue alone, and its record has not been read here.
+    /// `failover-agent` may have let the peer continue alone. It records such a decision in etcd,
+    /// and this node has not read that record.
     RecordUnseen,
     /// The source of the last resync may have missed the end of that resync, and continued alone.
     ResyncUnconfirmed,
@@ -88,24 +89,27 @@ pub enum Doubt {
 pub enum Proof<'a> {
     /// DRBD shows now that the replica is current.
     Connected,
-    /// DRBD's handler reported the end of a resync at this time.
+    /// DRBD's handler reported the end of a resync to this node. The text is the time of that
+    /// report.
     Resynced(&'a str),
-    /// A command saw at this time that the replica was current.
+    /// A `failover` command saw that the replica was current. The text is the time of that
+    /// observation.
     Seen(&'a str),
     /// The replica has received replicated writes from the active node.
     ReceivedWrites,
 }
 
-/// The facts on which a standing depends.
+/// The facts that decide whether a replica is current, ahead, behind or diverged.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StandingInputs<'a> {
     /// The worst state among the local disks.
     pub(crate) disk: Disk,
     pub(crate) epoch: u64,
     /// The record, if any, which says that this replica lacks acknowledged writes.
-    pub(crate) outdated_by: Option<&'a str>,
-    /// The agent's record in etcd has not been read on this node.
-    pub(crate) record_unseen: bool,
+    pub(crate) outdated_by_record: Option<&'a str>,
+    /// This node has not read the record in etcd that says whether `failover-agent` has let a peer
+    /// continue without it.
+    pub(crate) etcd_record_unread: bool,
     /// The source of the last resync to this node has not confirmed its end.
     pub(crate) resync_unconfirmed: bool,
     pub(crate) split_brain: bool,
@@ -122,16 +126,16 @@ pub(crate) struct StandingInputs<'a> {
 }
 
 impl<'a> StandingInputs<'a> {
-    /// Derives the standing. The first arm that applies decides, so the reasons against a takeover
-    /// must stay above `Ahead` and `Current`.
+    /// Decides whether the replica is current, ahead, behind or diverged. The first match arm that
+    /// applies wins, so the arms that forbid a takeover must stay above `Ahead` and `Current`.
     pub(crate) fn standing(&self) -> Standing<'a> {
-        // Having served alone proves a lead only if the peer waits for fencing. Otherwise every
-        // takeover needs `--declare-data-current`, so a declared takeover by the peer would be
-        // routine and cannot be ruled out.
+        // A node that served alone is ahead only if its peer cannot have taken over since. If DRBD
+        // does not suspend writes until fencing, every takeover needs `--declare-data-current`.
+        // Operators then use that override routinely, so the peer may well have taken over.
         let is_ahead = (self.served_alone && self.peer_waits_for_fencing) || self.refused_as_source;
-        match self.outdated_by {
+        match self.outdated_by_record {
             Some(record) => Standing::Behind(Behind::Recorded(record)),
-            _ if self.record_unseen => Standing::Unknown(Doubt::RecordUnseen),
+            _ if self.etcd_record_unread => Standing::Unknown(Doubt::RecordUnseen),
             _ if self.split_brain => Standing::Diverged,
             _ if self.resync_unconfirmed => Standing::Unknown(Doubt::ResyncUnconfirmed),
             _ if matches!(self.disk, Disk::Inconsistent | Disk::Outdated) => {
@@ -168,10 +172,10 @@ impl Facts {
         let drbd = self.drbd.as_ref();
         let drbd_shows = |test: fn(&Drbd) -> bool| drbd.is_some_and(test);
         let disks = drbd.iter().flat_map(|drbd| drbd.volumes.values());
-        let proof =
-            (drbd_shows(Drbd::is_current).then_some(Proof::Connected)).or(self.lasting_proof());
-        // Only one of a pair can be ahead: with a third replica or a quorum, the other nodes can
-        // continue without any operator.
+        let proof = (drbd_shows(Drbd::is_current).then_some(Proof::Connected))
+            .or(self.recorded_proof_of_current_data());
+        // A replica can count as ahead only if it has exactly one peer, which is disconnected. With
+        // a third replica or a quorum, the other nodes may have continued without any operator.
         let is_pair_apart =
             drbd_shows(|d| d.copies().count() == 1 && d.quorum.is_none() && !d.connected());
         let is_owner =
@@ -179,8 +183,8 @@ impl Facts {
         let observed = StandingInputs {
             disk: disks.map(|v| v.disk).min().unwrap_or(Disk::Diskless),
             epoch: self.ledger.epoch,
-            outdated_by: self.outdated.as_deref(),
-            record_unseen: self.record_unseen,
+            outdated_by_record: self.outdated.as_deref(),
+            etcd_record_unread: self.record_unseen,
             resync_unconfirmed: self.resync_unconfirmed,
             split_brain: self.split_brain.is_some(),
             served_alone: is_pair_apart && is_owner && drbd_shows(Drbd::has_own_generation),
@@ -197,9 +201,9 @@ impl Facts {
 
     /// Returns the newest proof that the replica was current in this boot, among the proofs that
     /// remain after the connection to the peer is lost.
-    pub(crate) fn lasting_proof(&self) -> Option<Proof<'_>> {
+    pub(crate) fn recorded_proof_of_current_data(&self) -> Option<Proof<'_>> {
         let seen = self.ledger.current.as_ref();
-        let seen = seen.filter(|_| self.ledger.was_current_in(&self.boot_id));
+        let seen = seen.filter(|_| self.ledger.data_was_current_in_boot(&self.boot_id));
         match (seen, &self.resync_ended) {
             (seen, Some(ended)) if seen.is_none_or(|seen| seen.at < *ended) => {
                 Some(Proof::Resynced(ended))
@@ -228,7 +232,7 @@ impl Drbd {
 
     /// Returns how many KiB the resyncs from this node still have to send, or `None` if no such
     /// resync is running.
-    pub(crate) fn unsent_kib(&self) -> Option<u64> {
+    pub(crate) fn unsent_resync_kib(&self) -> Option<u64> {
         let volumes = self.copies().flat_map(|(_, peer)| peer.volumes.values());
         let sending = volumes.filter(|v| v.replication == Replication::SyncSource && !v.has_all());
         sending

@@ -159,7 +159,7 @@ impl Node {
                 .iter()
                 .any(|o| matches!(o, Operation::Disconnect { .. }))
         {
-            self.forget_current()?;
+            self.forget_data_was_current()?;
         }
         let done = self.run_all(&operations, deadline)?;
         for operation in operations {
@@ -185,7 +185,7 @@ impl Node {
         let before = self.seen(running);
         // A stronger policy says nothing about the writes that the peer has acknowledged alone so far.
         if before.role != Role::Primary && !before.connected() && !before.holds_writes_for_peers() {
-            self.forget_current()?;
+            self.forget_data_was_current()?;
         }
         let steps = self.conf.adjustment(running, &family).map_err(failed)?;
         let operations = steps

@@ -128,7 +128,7 @@ impl Node {
         look: &HostSnapshot,
         grace: Duration,
     ) -> bool {
-        let markers = Marker::among(&look.words, &self.objects(drbd));
+        let markers = Marker::parse_from_paths(&look.words, &self.objects(drbd));
         if markers.is_empty() || !self.needs_confirmation(drbd) {
             return false;
         }
@@ -184,7 +184,7 @@ impl Node {
         let minors = self.conf.facts.volumes.values().map(|v| v.minor);
         let all = Marker::list(
             &runtime::resolve(DIR),
-            &markers::objects(&self.resource.name, minors),
+            &markers::drbd_object_names(&self.resource.name, minors),
         );
         all.iter()
             .filter(|m| m.side == Side::Target)
@@ -202,14 +202,18 @@ impl Node {
     }
 
     fn await_markers(&self, drbd: &Drbd, markers: &[Marker], grace: Duration) {
-        let under_way = |marker: &Marker| marker.since_end().is_some_and(|age| age < grace);
+        let under_way = |marker: &Marker| {
+            marker
+                .time_since_resync_end()
+                .is_some_and(|age| age < grace)
+        };
         while drbd.is_current() && markers.iter().filter(|m| under_way(m)).count() > 0 {
             self.waiting(|| std::thread::sleep(Duration::from_millis(50)));
         }
     }
 
     fn objects(&self, drbd: &Drbd) -> Vec<String> {
-        markers::objects(&self.resource.name, drbd.volumes.values().map(|v| v.minor))
+        markers::drbd_object_names(&self.resource.name, drbd.volumes.values().map(|v| v.minor))
     }
 
     fn markers(&self, drbd: &Drbd) -> Vec<Marker> {

@@ -227,7 +227,7 @@ impl Node {
 
     /// Fails if the former owner ran a container that this node's placement lacks. `status` keeps reporting that.
     fn check_none_omitted(&self) -> Performed {
-        let record = OwnerRecord::read_usable(&self.resource.mount)
+        let record = OwnerRecord::read_unless_damaged(&self.resource.mount)
             .ok()
             .flatten();
         // Under `start_failed = "undo"`, a failure here would take down the containers that can run.
@@ -235,7 +235,8 @@ impl Node {
         let Some(record) = record.filter(|it| stays && it.owner != self.name) else {
             return Ok(Done::now());
         };
-        let lacking = record.lacking_in(&self.resource, &self.defined().unwrap_or_default());
+        let lacking = record
+            .containers_dropped_from_placement(&self.resource, &self.defined().unwrap_or_default());
         let findings = (lacking.iter()).map(|it| omitted_container(it, &self.resource, &self.name));
         let findings = Vec::from_iter(findings);
         let Some(first) = findings.first() else {

@@ -153,7 +153,7 @@ impl Node {
         for (node, addresses) in marked(resource, &self.conf.others) {
             if let Some(peer) = drbd.peers.get_mut(node) {
                 peer.unconfirmed = self.handler_tells()
-                    && !verify::may_have_found(
+                    && !verify::may_have_found_difference(
                         &runtime::resolve(verify::DIR),
                         &self.resource.name,
                         &addresses,

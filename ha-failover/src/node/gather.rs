@@ -239,7 +239,7 @@ impl Node {
         // Of a resync to this node, in this boot, since which none has begun.
         facts.resync_ended = left(self.handler_reports(CURRENT_DIR)).max();
         let received = running.and_then(|it| super::drbd::received(it, &facts.boot_id));
-        let counts = received.zip(facts.ledger.received_in(&facts.boot_id));
+        let counts = received.zip(facts.ledger.received_count_in_boot(&facts.boot_id));
         facts.received_writes = counts.is_some_and(|(now, then)| now.has_writes_since(then));
         // The links spare most calls a look into the state directory.
         let is_linked = |dir| {

@@ -41,18 +41,19 @@ pub fn on_event(
     peer: Option<IpAddr>,
     log: &dyn Fn(&str),
 ) -> Option<Veto> {
-    let has_found =
-        || verify::may_have_found(&runtime::resolve(verify::DIR), object, peer.as_slice());
+    let has_found = || {
+        verify::may_have_found_difference(&runtime::resolve(verify::DIR), object, peer.as_slice())
+    };
     if (event == "out-of-sync" || event == "before-resync-source")
-        && let Some(files) = GuardFiles::of_abandoned_segment(object)
+        && let Some(files) = GuardFiles::find_for_abandoned_verify(object)
         && (event == "out-of-sync" || has_found())
-        && let Err(e) = files.record_segment_verdict()
+        && let Err(e) = files.record_damage_from_abandoned_verify()
     {
         log(&format!("{}: {e}", files.state_dir.display()));
     }
-    let files = || GuardFiles::linked_from(object).map(|it| GuardFiles { peer, ..it });
+    let files = || GuardFiles::find_by_drbd_name(object).map(|it| GuardFiles { peer, ..it });
     let evidence = match event {
-        "before-resync-source" if files()?.has_diverged_from_another() => {
+        "before-resync-source" if files()?.has_split_brain_with_other_peer() => {
             Evidence::BecomesSourceOfThird
         }
         "before-resync-source" => Evidence::BecomesSource,
@@ -65,7 +66,7 @@ pub fn on_event(
     if let Err(e) = stored {
         log(&format!("{}: {e}", files.state_dir.display()));
     }
-    if !transition.refuses {
+    if !transition.refuses_resync {
         return None;
     }
     if evidence == Evidence::BecomesTarget {
@@ -73,7 +74,7 @@ pub fn on_event(
     }
     // This only notes the veto for the `fence-peer` call that follows.
     let _ = damage::veto(&runtime::resolve(damage::DIR), object, peer);
-    let verdict = Damage::read(&files.state_dir.join(damage::FILE));
+    let verdict = Damage::read(&files.state_dir.join(damage::VERDICT_FILE));
     Some(Veto::Damaged {
         resource: files.resource_name(),
         needs_scrub: verdict.is_some_and(|it| it.awaits_scrub()),
@@ -87,7 +88,7 @@ impl Node {
         minors.extend(self.conf.facts.volumes.values().map(|volume| volume.minor));
         GuardFiles {
             state_dir: self.state.path().to_owned(),
-            drbd_names: crate::state::resync_markers::objects(
+            drbd_names: crate::state::resync_markers::drbd_object_names(
                 &self.resource.name,
                 minors.into_iter(),
             ),
@@ -108,13 +109,13 @@ impl Node {
 
     /// When a split brain was recorded, if it has not been resolved.
     pub(super) fn diverged(&self) -> Option<String> {
-        let when = self.guard_files().diverged_at()?;
+        let when = self.guard_files().split_brain_recorded_at()?;
         Some(format!("recorded at {when}"))
     }
 
     /// Whether the helper has ended a handshake as the damaged source, at or after this time.
     pub(super) fn has_refused_as_source(&self, since: SystemTime) -> bool {
-        let marker = fs::metadata(damage::refusal_marker(&self.resource.name));
+        let marker = fs::metadata(damage::refused_resync_marker_path(&self.resource.name));
         marker
             .and_then(|it| it.modified())
             .is_ok_and(|at| at >= since)
@@ -141,8 +142,8 @@ impl Node {
     }
 
     /// Like [`Node::record_lead`], but only until the next boot, so that it works while the state directory hangs.
-    pub(super) fn link_lead(&self) -> Performed<()> {
-        self.protect_lead(|| self.stored(GuardFiles::link_lead))
+    pub(super) fn link_ahead_record(&self) -> Performed<()> {
+        self.protect_lead(|| self.stored(GuardFiles::link_ahead_record))
     }
 
     fn protect_lead(&self, protect: impl FnOnce() -> Performed<()>) -> Performed<()> {
@@ -165,30 +166,30 @@ impl Node {
         &self,
         judge: impl FnOnce() -> crate::Result<T>,
     ) -> crate::Result<T> {
-        self.stored(GuardFiles::begin_segment)
+        self.stored(GuardFiles::mark_verify_segment_unjudged)
             .map_err(state_error)?;
         let judged = judge()?;
-        self.guard_files().end_segment();
+        self.guard_files().clear_unjudged_verify_mark();
         Ok(judged)
     }
 
     /// Judges the last segment of a killed verify before this node ceases to be Primary.
     pub(super) fn conclude_abandoned_segment(&self) -> Performed<()> {
-        let Some(files) = GuardFiles::of_abandoned_segment(&self.resource.name) else {
+        let Some(files) = GuardFiles::find_for_abandoned_verify(&self.resource.name) else {
             return Ok(());
         };
         let seen = self.observed()?;
         if seen.differs_here().is_some() {
-            return self.stored(|_| files.record_segment_verdict());
+            return self.stored(|_| files.record_damage_from_abandoned_verify());
         }
         if seen.has_all_writes() {
-            files.end_segment();
+            files.clear_unjudged_verify_mark();
         }
         Ok(())
     }
 
     pub(crate) fn damage(&self) -> Option<Damage> {
-        Damage::read(&self.state.path().join(damage::FILE))
+        Damage::read(&self.state.path().join(damage::VERDICT_FILE))
     }
 
     /// Lifts the verdict of damage, and restores the connection if the verdict has ended it. `lock` waits for the
@@ -219,7 +220,7 @@ impl Node {
     }
 
     pub(super) fn record_damage(&self, verdict: &Damage) -> crate::Result<()> {
-        write_json(&self.state.path().join(damage::FILE), verdict)?;
+        write_json(&self.state.path().join(damage::VERDICT_FILE), verdict)?;
         self.publish_guards().map_err(state_error)
     }
 }

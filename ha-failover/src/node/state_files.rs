@@ -78,7 +78,7 @@ impl Node {
     /// Records the count of received data while the replica is not known to be current. An earlier
     /// count stays until a resync invalidates it, unless it has already served as evidence.
     fn note_received(&self, ledger: &mut Ledger) {
-        if ledger.was_current_in(&self.boot_id) {
+        if ledger.data_was_current_in_boot(&self.boot_id) {
             return;
         }
         // Without the record a takeover is only refused, so an error does not stop the operation.
@@ -87,7 +87,7 @@ impl Node {
         let Some(now) = resource.and_then(|it| super::drbd::received(it, &self.boot_id)) else {
             return;
         };
-        let earlier = ledger.received_in(&self.boot_id);
+        let earlier = ledger.received_count_in_boot(&self.boot_id);
         if !earlier.is_some_and(|earlier| earlier.writes_seen || earlier.is_comparable_to(&now)) {
             ledger.received = Some(now);
         }
@@ -127,7 +127,7 @@ impl Node {
             }
         }
         let mut ledger = self.state.ledger()?;
-        ledger.forget_current();
+        ledger.forget_data_was_current();
         ledger.outdated = by.map(str::to_owned);
         self.tidy(|| self.state.write_ledger(&ledger))
             .map_err(abandoned)?
@@ -156,7 +156,7 @@ impl Node {
             Some(_) => self.running_minors(),
             None => self.conf.facts.volumes.values().map(|v| v.minor).collect(),
         };
-        let objects = resync_markers::objects(&self.resource.name, minors.into_iter());
+        let objects = resync_markers::drbd_object_names(&self.resource.name, minors.into_iter());
         objects.iter().map(|object| dir.join(object)).collect()
     }
 

@@ -160,6 +160,8 @@ impl Node {
             pid: std::process::id(),
             evidence: proofs.join("; "),
         };
-        marker.set(dir).map_err(|e| failed(e.to_string()))
+        marker
+            .write_and_lock(dir)
+            .map_err(|e| failed(e.to_string()))
     }
 }

@@ -18,12 +18,12 @@ fn is_stopped(container: &ContainerFacts) -> bool {
 impl Planner<'_> {
     /// Returns whether this program may act on the resource. After `hand-back`, every request
     /// except `adopt` and `hand-back` gets an error.
-    pub(super) fn check_is_managed(&mut self, request: &Request) -> bool {
+    pub(super) fn check_not_handed_back(&mut self, request: &Request) -> bool {
         let name = self.resource_name();
         if !self.facts.ledger.handed_back || matches!(request, Request::Adopt | Request::HandBack) {
             return true;
         }
-        self.error(
+        self.add_error(
             Code::HandedBack,
             &name,
             "it was handed back to other tools, which manage it now",
@@ -32,7 +32,7 @@ impl Planner<'_> {
         false
     }
 
-    pub(super) fn adopt(&mut self) {
+    pub(super) fn plan_adopt(&mut self) {
         let facts = self.facts;
         let name = self.resource_name();
         for manager in &facts.managers {
@@ -50,9 +50,9 @@ impl Planner<'_> {
                 )
             });
         }
-        self.check_helper_installed();
+        self.check_usermode_helper_installed();
         for other in &facts.strangers {
-            self.warn(
+            self.add_warning(
                 Code::OtherResources,
                 other,
                 "this resource is not in the placement, but all resources share DRBD's \
@@ -60,11 +60,11 @@ impl Planner<'_> {
                 "no action is needed: drbd-helper runs its handlers from drbd.conf",
             );
         }
-        let Some(drbd) = self.running_resource() else {
+        let Some(drbd) = self.require_drbd_up() else {
             return;
         };
         for step in &facts.differs {
-            self.error(
+            self.add_error(
                 Code::ResourceDiffers,
                 &name,
                 format!("the running resource differs from drbd.conf: `{step}` would correct it"),
@@ -80,7 +80,7 @@ impl Planner<'_> {
             && !facts.ledger.serving;
         let adopted = self.foreign_usermode_helper().is_none() && !facts.ledger.handed_back;
         match (drbd.role, primary_peer) {
-            (Role::Primary, Some(peer)) => self.error(
+            (Role::Primary, Some(peer)) => self.add_error(
                 Code::PeerPrimary,
                 &name,
                 format!("this node and {peer} are both Primary"),
@@ -91,9 +91,9 @@ impl Planner<'_> {
             }
             (Role::Primary, _) => {
                 self.check_running_store();
-                self.record_adoption_and_set_helper();
+                self.add_adoption_and_usermode_helper_steps();
                 self.add_step(Action::VerifyStore, QUICK_STEP_DEADLINE);
-                self.keep_container_states();
+                self.add_steps_to_keep_container_states();
                 self.add_step(Action::Claim { takeover: false }, QUICK_STEP_DEADLINE);
                 self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
             }
@@ -101,11 +101,11 @@ impl Planner<'_> {
                 self.warn_already_adopted(&format!("{peer} is active"));
             }
             (_, Some(peer)) => {
-                self.record_adoption_and_set_helper();
+                self.add_adoption_and_usermode_helper_steps();
                 let node = peer.to_owned();
                 self.add_step(Action::RecordPeerOwns { node }, QUICK_STEP_DEADLINE);
             }
-            _ if drbd.connected() => self.error(
+            _ if drbd.connected() => self.add_error(
                 Code::NobodyServes,
                 &name,
                 "no node is Primary, so there is nothing to adopt",
@@ -120,7 +120,7 @@ impl Planner<'_> {
 
     fn warn_already_adopted(&mut self, why: &str) {
         let name = self.resource_name();
-        self.warn(
+        self.add_warning(
             Code::NothingToDo,
             &name,
             format!("already adopted: {why}"),
@@ -134,7 +134,7 @@ impl Planner<'_> {
         let point = self.resource.mount.display().to_string();
         if facts.mount.store.is_none() {
             let device = self.store_device().display().to_string();
-            self.error(
+            self.add_error(
                 Code::StoreNotMounted,
                 point,
                 format!("{device} is not mounted there"),
@@ -142,25 +142,26 @@ impl Planner<'_> {
             );
         }
         let first_new_finding = self.findings.len();
-        self.check_store_holders();
+        self.check_store_has_no_other_users();
         for finding in &mut self.findings[first_new_finding..] {
-            // A holder of the store prevents a later switchover, but not the adoption.
+            // Anything else that keeps the store busy prevents a later switchover but not the
+            // adoption, so it is only a warning.
             finding.severity = Severity::Warning;
             finding.replace_remedy("a switchover will be refused until this is resolved");
         }
-        self.check_startable_without(is_stopped);
+        self.check_service_can_start_ignoring(is_stopped);
         for (name, _) in facts
             .containers
             .iter()
             .filter(|(_, it)| is_stopped(it) && !it.kept_stopped)
         {
-            self.warn(
+            self.add_warning(
                 Code::ContainerState,
                 format!("container {name}"),
                 "it is not running, so it is kept stopped, also after a switchover or failover",
                 advice!(
                     "if it should run, use {}",
-                    self.remedy_here(Run::StartContainer).with(name)
+                    self.remedy_on_this_node(Run::StartContainer).with(name)
                 ),
             );
         }
@@ -168,7 +169,7 @@ impl Planner<'_> {
 
     /// Adds steps that mark each stopped container as kept stopped, and unmark each running
     /// container.
-    fn keep_container_states(&mut self) {
+    fn add_steps_to_keep_container_states(&mut self) {
         let facts = self.facts;
         for (name, container) in &facts.containers {
             let name = name.clone();
@@ -183,7 +184,7 @@ impl Planner<'_> {
     /// Adds the steps that record the adoption and install the wanted usermode helper. The previous
     /// helper is recorded first, so that `hand-back` can restore it even after a crash between
     /// them.
-    fn record_adoption_and_set_helper(&mut self) {
+    fn add_adoption_and_usermode_helper_steps(&mut self) {
         let previous_helper = self.foreign_usermode_helper();
         let helper_before = previous_helper
             .clone()
@@ -195,7 +196,7 @@ impl Planner<'_> {
         }
     }
 
-    pub(super) fn hand_back(&mut self) {
+    pub(super) fn plan_hand_back(&mut self) {
         let facts = self.facts;
         let name = self.resource_name();
         let ledger = &facts.ledger;
@@ -205,7 +206,7 @@ impl Planner<'_> {
             let helper = previous_helper.unwrap_or_else(|| DRBDADM.into()).into();
             self.add_step(Action::SetHelper { helper }, QUICK_STEP_DEADLINE);
         } else if own_helper && !ledger.handed_back {
-            self.warn(
+            self.add_warning(
                 Code::OtherResources,
                 &name,
                 format!(
@@ -218,7 +219,7 @@ impl Planner<'_> {
         if !ledger.handed_back {
             self.add_step(Action::RecordHandedBack, QUICK_STEP_DEADLINE);
         } else if self.steps.is_empty() {
-            self.warn(
+            self.add_warning(
                 Code::NothingToDo,
                 &name,
                 "it was handed back already",

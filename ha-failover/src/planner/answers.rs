@@ -4,13 +4,14 @@ use super::Planner;
 use crate::base::finding::{Code, Finding};
 
 impl Planner<'_> {
-    /// Returns the errors that follow from the answers. They are reported only if no other finding
-    /// refuses the request.
-    pub(super) fn errors_from_answers(&self) -> Vec<Finding> {
+    /// Returns the errors that follow from what the peers and the host answered when asked, for
+    /// example that a peer attested to be off responds as Primary. These errors are reported only
+    /// if no other finding refuses the request.
+    pub(super) fn errors_from_peer_and_host_answers(&self) -> Vec<Finding> {
         let (answers, name) = (&self.facts.answers, self.resource_name());
         let mut findings = Vec::new();
         if let Some(peer) = &answers.attested_but_primary
-            && !self.evidence.is_empty()
+            && !self.fence_evidence_needs.is_empty()
         {
             findings.push(Finding::error(
                 Code::PeerPrimary,
@@ -19,7 +20,7 @@ impl Planner<'_> {
                 format!("repair the replication link, or power {peer} off and try again"),
             ));
         }
-        for peer in self.evidence.iter().map(|need| &need.node) {
+        for peer in self.fence_evidence_needs.iter().map(|need| &need.node) {
             findings.extend(answers.serves_another.get(peer).map(|other| {
                 Finding::error(
                     Code::PeerPrimary,

@@ -19,7 +19,7 @@ impl Planner<'_> {
         let facts = self.facts;
         let name = self.resource_name();
         if let Err(e) = self.resource.has(&facts.node) {
-            self.error(
+            self.add_error(
                 Code::NodeNotInPlacement,
                 &name,
                 e.to_string(),
@@ -28,7 +28,7 @@ impl Planner<'_> {
             return false;
         }
         if !facts.privileged {
-            self.error(
+            self.add_error(
                 Code::NotPrivileged,
                 &facts.node,
                 "not running as root (CAP_SYS_ADMIN and CAP_NET_ADMIN are needed)",
@@ -37,7 +37,7 @@ impl Planner<'_> {
             return false;
         }
         if !self.resource.has_data(&facts.node) && request.needs_disk() {
-            self.error(
+            self.add_error(
                 Code::NoDisk,
                 &facts.node,
                 format!("it is a diskless tiebreaker for {name} and cannot become active"),
@@ -46,7 +46,7 @@ impl Planner<'_> {
             return false;
         }
         for line in &facts.journal_damage {
-            self.warn(
+            self.add_warning(
                 Code::JournalDamaged,
                 &name,
                 format!("{line} of this node's journal cannot be read"),
@@ -54,8 +54,8 @@ impl Planner<'_> {
                  containers are running; the line is kept",
             );
         }
-        self.check_unreadable(request);
-        self.check_maintenance(request);
+        self.report_unreadable_facts(request);
+        self.refuse_activation_in_maintenance(request);
         let conf_findings_start = self.findings.len();
         self.add_findings(readiness::drbd_conf(
             &facts.conf,
@@ -76,9 +76,9 @@ impl Planner<'_> {
             self.resource,
             &facts.node,
         ));
-        // Configuration errors never prevent a stop, which relies on the kernel's state, nor a
-        // container's restart, which leaves DRBD alone. A wrong address does not prevent a
-        // takeover.
+        // Some requests do not depend on drbd.conf, so its errors become warnings from this index
+        // on. A stop relies on the kernel's state, and a container's restart leaves DRBD alone. A
+        // takeover tolerates only a wrong address.
         let warnings_from = match request {
             Request::Restart { .. } => conf_findings_start,
             _ if stops_serving => conf_findings_start,
@@ -93,7 +93,7 @@ impl Planner<'_> {
 
     /// Refuses a request that would make a node in maintenance active. A node that is already
     /// Primary continues, and the rollback of a switchover is allowed.
-    fn check_maintenance(&mut self, request: &Request) {
+    fn refuse_activation_in_maintenance(&mut self, request: &Request) {
         let rolls_back = matches!(
             request,
             Request::Handover {
@@ -106,7 +106,7 @@ impl Planner<'_> {
             return;
         };
         let node = self.facts.node.clone();
-        self.error(
+        self.add_error(
             Code::Maintenance,
             &node,
             format!(
@@ -122,7 +122,7 @@ impl Planner<'_> {
 
     /// Reports each file or fact that could not be read. It is an error if the request depends on
     /// it, and otherwise a warning. It never prevents a stop.
-    fn check_unreadable(&mut self, request: &Request) {
+    fn report_unreadable_facts(&mut self, request: &Request) {
         let needs_snapshots = matches!(
             request,
             Request::Snapshot { .. }
@@ -135,8 +135,8 @@ impl Planner<'_> {
             let matters = match (request, unseen.kind) {
                 (Request::Stop | Request::StopFailingWrites { .. } | Request::Down, _) => false,
                 (_, UnseenKind::OwnerRecord) if unseen.damaged => false,
-                // Without a readable owner record, the target of a release could not claim the
-                // store.
+                // A release is refused only for an unreadable owner record, because the node that
+                // takes the store over could not claim it.
                 (Request::Release { .. }, kind) => kind == UnseenKind::OwnerRecord,
                 (_, UnseenKind::Snapshots) => needs_snapshots,
                 _ => true,
@@ -168,20 +168,20 @@ impl Planner<'_> {
             };
             let (subject, evidence) = (self.resource_name(), format!("{}{cost}", unseen.why));
             if matters {
-                self.error(Code::CannotBeRead, subject, evidence, remedy);
+                self.add_error(Code::CannotBeRead, subject, evidence, remedy);
             } else {
-                self.warn(Code::CannotBeRead, subject, evidence, remedy);
+                self.add_warning(Code::CannotBeRead, subject, evidence, remedy);
             }
         }
     }
 
     /// Refuses the request if the digest of the peer's placement is known and differs from this
     /// node's.
-    pub(super) fn compare_placement(&mut self, theirs: Option<&str>) {
+    pub(super) fn check_peer_placement_matches(&mut self, theirs: Option<&str>) {
         let ours = self.resource.digest();
         if let Some(theirs) = theirs.filter(|t| *t != ours) {
             let peer = self.peer_names_text();
-            self.error(
+            self.add_error(
                 Code::PlacementDiffers,
                 self.resource_name(),
                 format!("the placement here is {ours}, on {peer} it is {theirs}"),
@@ -202,7 +202,7 @@ impl Planner<'_> {
             return;
         }
         let name = self.resource_name();
-        self.warn(
+        self.add_warning(
             Code::PlacementDiffers,
             &name,
             format!(
@@ -211,7 +211,7 @@ impl Planner<'_> {
             ),
             advice!(
                 "run {} to apply the changed file",
-                self.remedy_here(Run::Reload)
+                self.remedy_on_this_node(Run::Reload)
             ),
         );
     }
@@ -219,23 +219,23 @@ impl Planner<'_> {
     /// Refuses the request if this node is Primary but is not the recorded owner, because another
     /// tool must then have promoted it. An interrupted operation among `requests`, or an unreadable
     /// ledger, excuses the missing record.
-    pub(super) fn check_primary_is_recorded(&mut self, drbd: &Drbd, requests: &[&str]) {
+    pub(super) fn check_primary_is_recorded_owner(&mut self, drbd: &Drbd, requests: &[&str]) {
         let is_recorded_owner = self.facts.ledger.owner.as_deref() == Some(&self.facts.node);
-        let is_excused =
-            requests.iter().any(|r| self.has_interrupted(r)) || self.facts.ledger_unseen();
+        let is_excused = requests.iter().any(|r| self.has_interrupted_operation(r))
+            || self.facts.ledger_unseen();
         if !is_recorded_owner && !is_excused && drbd.role == Role::Primary {
             let alone = if drbd.connected() {
                 ""
             } else {
                 " without its peer"
             };
-            self.error(
+            self.add_error(
                 Code::PrimaryWithoutRecord,
                 self.resource_name(),
                 format!("this node is Primary{alone}, but is not the recorded owner"),
                 advice!(
                     "another tool promoted it: find out which; {} starts to manage it",
-                    self.remedy_here(Run::Adopt)
+                    self.remedy_on_this_node(Run::Adopt)
                 ),
             );
         }

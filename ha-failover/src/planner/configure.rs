@@ -24,7 +24,7 @@ use crate::model::facts::{
 
 impl Planner<'_> {
     /// Plans `partition`: creates one partition on each disk of which drbd.conf names a partition.
-    pub(super) fn partition(&mut self, erase: bool) {
+    pub(super) fn plan_partition(&mut self, erase: bool) {
         let facts = self.facts;
         let name = self.resource_name();
         if facts.whole_disks.is_empty() && facts.conf.problem.is_none() {
@@ -34,7 +34,7 @@ impl Planner<'_> {
                 .values()
                 .map(|v| v.disk.display().to_string())
                 .collect();
-            self.warn(
+            self.add_warning(
                 Code::NothingToDo,
                 &name,
                 format!("drbd.conf uses no partition: {}", disks.join(", ")),
@@ -44,7 +44,7 @@ impl Planner<'_> {
         for (&volume, whole) in &facts.whole_disks {
             let subject = whole.disk.display().to_string();
             if let Some(problem) = &whole.problem {
-                self.error(
+                self.add_error(
                     Code::DiskUnusable,
                     subject,
                     problem,
@@ -58,7 +58,7 @@ impl Planner<'_> {
                 .and_then(|d| d.volumes.get(&volume))
                 .is_some_and(|v| v.disk != Disk::Diskless)
             {
-                self.warn(
+                self.add_warning(
                     Code::NothingToDo,
                     subject,
                     format!("{} is attached", whole.partition.display()),
@@ -67,7 +67,7 @@ impl Planner<'_> {
                 continue;
             }
             if whole.number != 1 {
-                self.error(
+                self.add_error(
                     Code::DiskUnusable,
                     subject,
                     format!(
@@ -84,7 +84,7 @@ impl Planner<'_> {
                 ..
             }) = facts.disks.get(&volume)
             {
-                self.error(
+                self.add_error(
                     Code::DiskNotBlank,
                     whole.partition.display().to_string(),
                     format!("it holds DRBD metadata of generation {current_uuid:016X}: a store was on it"),
@@ -93,7 +93,7 @@ impl Planner<'_> {
                 continue;
             }
             if whole.exists && !erase {
-                self.warn(
+                self.add_warning(
                     Code::NothingToDo,
                     subject,
                     format!("{} already exists", whole.partition.display()),
@@ -102,7 +102,7 @@ impl Planner<'_> {
                 continue;
             }
             if !whole.holds.is_empty() && !erase {
-                self.error(
+                self.add_error(
                     Code::DiskNotBlank,
                     subject,
                     format!("it holds {}", whole.holds.join(", ")),
@@ -111,7 +111,7 @@ impl Planner<'_> {
                 continue;
             }
             if !whole.holds.is_empty() {
-                self.warn(
+                self.add_warning(
                     Code::DiskNotBlank,
                     subject,
                     format!("it holds {}, which will be lost", whole.holds.join(", ")),
@@ -131,15 +131,15 @@ impl Planner<'_> {
 
     /// Removes the metadata and the ledger of a failed first initialization, or
     /// of a store that is no longer needed.
-    pub(super) fn wipe_metadata(&mut self, erase: bool) {
+    pub(super) fn plan_wipe_metadata(&mut self, erase: bool) {
         let facts = self.facts;
         let name = self.resource_name();
         if facts.drbd.is_some() {
-            self.error(
+            self.add_error(
                 Code::Serving,
                 &name,
                 "it is configured in the kernel, which writes the metadata",
-                advice!("run {} first", self.remedy_here(Run::Down)),
+                advice!("run {} first", self.remedy_on_this_node(Run::Down)),
             );
             return;
         }
@@ -152,7 +152,7 @@ impl Planner<'_> {
             let subject = path.display().to_string();
             match disk {
                 BackingDisk::Blank | BackingDisk::Other { .. } => {
-                    self.warn(
+                    self.add_warning(
                         Code::NothingToDo,
                         subject,
                         format!("volume {volume} has no DRBD metadata there"),
@@ -161,7 +161,7 @@ impl Planner<'_> {
                     continue;
                 }
                 BackingDisk::Unusable { why } => {
-                    self.error(
+                    self.add_error(
                         Code::DiskUnusable,
                         subject,
                         why,
@@ -170,7 +170,7 @@ impl Planner<'_> {
                     continue;
                 }
                 BackingDisk::Grown { .. } => {
-                    self.error(
+                    self.add_error(
                         Code::DiskUnusable,
                         subject,
                         "the disk was grown, and the metadata is still at its former end",
@@ -207,14 +207,14 @@ impl Planner<'_> {
         }
         for (subject, evidence) in signs_of_use {
             if erase {
-                self.warn(
+                self.add_warning(
                     Code::DiskNotBlank,
                     subject,
                     evidence,
                     "accepted by the operator",
                 );
             } else {
-                self.error(
+                self.add_error(
                     Code::DiskNotBlank,
                     subject,
                     evidence,
@@ -230,17 +230,17 @@ impl Planner<'_> {
     /// Plans `prepare`, `up` and `boot`: load the module, make the metadata usable, attach and
     /// connect. No step promotes the node. Only with `create_metadata` does a blank disk get new
     /// metadata.
-    pub(super) fn configure(&mut self, create_metadata: bool, settle_deadline: Duration) {
+    pub(super) fn plan_bring_up(&mut self, create_metadata: bool, settle_deadline: Duration) {
         let facts = self.facts;
         let drbd_deadline = self.resource.deadlines.drbd;
-        self.check_module();
+        self.check_module_usermode_helper();
         if facts.conf.problem.is_some() {
             return;
         }
         if !facts.drbd.as_ref().is_some_and(Drbd::settled) {
             let path = facts.conf.path.display().to_string();
             for what in &facts.conf.not_of_release {
-                self.error(
+                self.add_error(
                     Code::NotOfRelease,
                     &path,
                     what,
@@ -250,7 +250,7 @@ impl Planner<'_> {
             }
             for what in &facts.conf.left_out {
                 let remedy = "the setting requires a newer DRBD and is ignored";
-                self.warn(Code::NotOfRelease, &path, what, remedy);
+                self.add_warning(Code::NotOfRelease, &path, what, remedy);
             }
         }
         if !facts.mount.point_exists {
@@ -281,7 +281,7 @@ impl Planner<'_> {
                     continue;
                 }
                 if let Some(holders) = facts.disk_holders.get(&number) {
-                    self.error(
+                    self.add_error(
                         Code::DiskUnusable,
                         subject,
                         format!(
@@ -299,7 +299,7 @@ impl Planner<'_> {
                     continue;
                 }
                 if facts.unconverted.contains(&number) {
-                    self.error(
+                    self.add_error(
                         Code::NotOfRelease,
                         subject,
                         "its metadata has the format of DRBD 8.4, and this node has DRBD 9",
@@ -313,17 +313,17 @@ impl Planner<'_> {
                     .is_some_and(|whole| !whole.exists);
                 match facts.disks.get(&number) {
                     Some(BackingDisk::Unusable { why }) if unpartitioned => {
-                        let remedy = advice!("if the disk is new, run {} first", self.remedy_here(Run::Partition));
-                        self.error(Code::DiskUnusable, subject, why, remedy);
+                        let remedy = advice!("if the disk is new, run {} first", self.remedy_on_this_node(Run::Partition));
+                        self.add_error(Code::DiskUnusable, subject, why, remedy);
                     }
                     Some(BackingDisk::Blank) if create_metadata => {
                         self.add_step(Action::CreateMetadata { volume: number, disk }, Duration::from_secs(120));
                     }
-                    Some(BackingDisk::Blank) => self.error(
+                    Some(BackingDisk::Blank) => self.add_error(
                         Code::MetadataMissing,
                         subject,
                         format!("volume {number} of {} has no DRBD metadata", self.resource_name()),
-                        advice!("if this disk is new, run {}; otherwise find out what happened to it", self.remedy_here(Run::Prepare)),
+                        advice!("if this disk is new, run {}; otherwise find out what happened to it", self.remedy_on_this_node(Run::Prepare)),
                     ),
                     Some(BackingDisk::Metadata { needs_activity_log: true, .. }) => {
                         self.add_step(Action::ApplyActivityLog { volume: number, disk }, Duration::from_secs(120));
@@ -332,7 +332,7 @@ impl Planner<'_> {
                     Some(&BackingDisk::Grown { from }) => {
                         self.add_step(Action::MoveMetadata { volume: number, disk, from }, Duration::from_secs(120));
                     }
-                    Some(BackingDisk::Other { what }) => self.error(
+                    Some(BackingDisk::Other { what }) => self.add_error(
                         Code::DiskNotBlank,
                         subject,
                         format!("it holds {what}"),
@@ -341,7 +341,7 @@ impl Planner<'_> {
                             disk.display()
                         ),
                     ),
-                    Some(BackingDisk::Unusable { why }) => self.error(Code::DiskUnusable, subject, why, "check `disk` in drbd.conf and what uses the device"),
+                    Some(BackingDisk::Unusable { why }) => self.add_error(Code::DiskUnusable, subject, why, "check `disk` in drbd.conf and what uses the device"),
                     None => {}
                 }
             }
@@ -356,7 +356,7 @@ impl Planner<'_> {
             && !facts.drbd.as_ref().is_some_and(Drbd::connected)
         {
             let node = &facts.node;
-            self.error(
+            self.add_error(
                 Code::AddressNotHere,
                 address,
                 format!(
@@ -368,8 +368,9 @@ impl Planner<'_> {
                  `disable-ip-verification` in `global` disables this check",
             );
         }
-        // DRBD 9 enters a tiebreaker into the metadata only when it connects, and does not count
-        // its vote before. An uncounted tiebreaker is therefore disconnected and connected again.
+        // DRBD 9 counts a diskless tiebreaker's quorum vote only once the local metadata lists it,
+        // and lists it only at the moment when it connects. A connected tiebreaker that is not
+        // counted is therefore disconnected and connected again.
         let peers = facts
             .drbd
             .iter()
@@ -385,8 +386,9 @@ impl Planner<'_> {
         }
         let seeks_all_peers = |d: &Drbd| !d.peers.values().any(PeerFacts::given_up);
         let connects = reconnects || !facts.drbd.as_ref().is_some_and(seeks_all_peers);
-        // A Primary with a verdict of damage refuses to connect: the usermode helper would only end
-        // the connection again, even one that is already being made.
+        // The request is refused on a Primary that serves alone and whose replica may be damaged.
+        // Connecting would start a resync from that replica, and the usermode helper would refuse
+        // the resync and drop the connection again.
         let serves_alone = |d: &Drbd| d.suspended.is_none() && !d.settled();
         if (connects || facts.refused_as_source) && !reconnects && self.is_primary() {
             let serves = facts.drbd.as_ref().is_some_and(serves_alone);
@@ -401,9 +403,9 @@ impl Planner<'_> {
         self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
     }
 
-    /// Gives a disk whose data area is blank new metadata, so that it is resynced in full, and
-    /// returns whether that was planned. Only `prepare` discards the metadata of a complete
-    /// replica, because the right disk may merely have another name now.
+    /// Plans new metadata for a disk that has metadata but a blank data area, so that the disk is
+    /// resynced in full. Returns whether it did. If the metadata claims a complete replica, only
+    /// `prepare` resets it, because the disk with that replica may merely have another name now.
     fn reset_metadata_of_blank_disk(&mut self, volume: u16, disk: &Path, prepare: bool) -> bool {
         let Some(BackingDisk::Metadata { consistent, .. }) = self.facts.disks.get(&volume) else {
             return false;
@@ -412,7 +414,7 @@ impl Planner<'_> {
         if !blank || (*consistent && !prepare) {
             return false;
         }
-        self.warn(
+        self.add_warning(
             Code::DiskDataMismatch,
             disk.display().to_string(),
             DiskMismatch::Blank.to_string(),
@@ -430,21 +432,21 @@ impl Planner<'_> {
         true
     }
 
-    pub(super) fn down(&mut self) {
+    pub(super) fn plan_down(&mut self) {
         let name = self.resource_name();
         if self.facts.mount.store.is_some() || !self.facts.mount.elsewhere.is_empty() {
-            self.error(
+            self.add_error(
                 Code::Serving,
                 &name,
                 "its store is mounted",
-                advice!("run {} first", self.remedy_here(Run::Stop)),
+                advice!("run {} first", self.remedy_on_this_node(Run::Stop)),
             );
         } else if self.is_primary() {
-            self.error(
+            self.add_error(
                 Code::Serving,
                 &name,
                 "this node is Primary",
-                advice!("run {} first", self.remedy_here(Run::Stop)),
+                advice!("run {} first", self.remedy_on_this_node(Run::Stop)),
             );
         }
         let drbd = self.facts.drbd.as_ref();
@@ -452,7 +454,7 @@ impl Planner<'_> {
             .filter(|d| d.differs_here().is_some())
             .and_then(Drbd::primary_peer)
         {
-            self.warn(
+            self.add_warning(
                 Code::OutOfSync,
                 &name,
                 format!("this replica differs from that of {active}, which overwrites it when it returns, unless a verify has found {active} damaged"),
@@ -464,10 +466,15 @@ impl Planner<'_> {
         }
     }
 
-    pub(super) fn initialize(&mut self, wait_sync: bool, zeroed: bool, node_size: Option<u32>) {
+    pub(super) fn plan_initialize(
+        &mut self,
+        wait_sync: bool,
+        zeroed: bool,
+        node_size: Option<u32>,
+    ) {
         let name = self.resource_name();
         let deadlines = self.resource.deadlines.clone();
-        let Some(drbd) = self.running_resource() else {
+        let Some(drbd) = self.require_drbd_up() else {
             return;
         };
         self.check_all_connected(drbd);
@@ -484,7 +491,7 @@ impl Planner<'_> {
             && drbd.role == Role::Primary
             && self.facts.mount.store.is_some();
         if initialised {
-            self.warn(
+            self.add_warning(
                 Code::NothingToDo,
                 &name,
                 "it was initialised here already",
@@ -497,8 +504,8 @@ impl Planner<'_> {
             return;
         }
         if !resuming {
-            // Nothing is known about a disconnected peer, but `check_all_connected` has already
-            // refused the request for it.
+            // A disconnected peer passes this test although its disks are unknown, because
+            // `check_all_connected` has already refused the request in that case.
             let untouched = |peer: &PeerFacts| {
                 let idle = |v: &PeerVolume| v.replication == Replication::Idle;
                 !peer.connected()
@@ -524,7 +531,7 @@ impl Planner<'_> {
                         format!("volume {n} {}{others} generation {generation}", v.disk)
                     })
                     .collect();
-                self.error(
+                self.add_error(
                     Code::NotDayZero,
                     &name,
                     format!("these are not fresh disks: {}, epoch {}", seen.join(", "), ledger.epoch),
@@ -539,7 +546,7 @@ impl Planner<'_> {
             .any(|p| p == "mkfs.btrfs")
             && ledger.fsid.is_none()
         {
-            self.error(
+            self.add_error(
                 Code::ProgramMissing,
                 "mkfs.btrfs",
                 "the program is not installed",

@@ -6,7 +6,7 @@
 //! running nor in the placement.
 
 use super::snapshots::SUBVOLUME_DEADLINE;
-use super::{Planner, QUICK_STEP_DEADLINE, REQUESTS_EXPLAINING_PRIMARY};
+use super::{Planner, QUICK_STEP_DEADLINE, REQUESTS_EXCUSING_UNRECORDED_PRIMARY};
 use crate::base::finding::Code;
 use crate::base::remedy::{Subcommand as Run, advice};
 use crate::model::action::Action;
@@ -16,26 +16,28 @@ use crate::model::plan::Irreversible;
 use crate::placement::{ContainerSpec, listed};
 
 impl<'a> Planner<'a> {
-    pub(super) fn restart(&mut self, container: &str, if_ended: bool) {
-        let Some(spec) = self.active_container(container) else {
+    pub(super) fn plan_container_restart(&mut self, container: &str, if_ended: bool) {
+        let Some(spec) = self.require_container_on_active_node(container) else {
             return;
         };
         if if_ended && (self.container_is_running(container) || self.is_kept_stopped(container)) {
             return;
         }
         if self.is_kept_stopped(container) {
-            self.error(
+            self.add_error(
                 Code::ContainerState,
                 format!("container {container}"),
                 "it is kept stopped",
                 advice!(
                     "{} starts it",
-                    self.remedy_here(Run::StartContainer).with(container)
+                    self.remedy_on_this_node(Run::StartContainer)
+                        .with(container)
                 ),
             );
         }
-        // The container should run, whatever ended it, so the rollback tries to start it. With
-        // `if_ended` the caller is a cluster manager, which retries by itself.
+        // A failed restart should leave the container running even if it was already down, so the
+        // rollback starts it (the inverse of a stop). That is not needed with `if_ended`, whose
+        // caller is a cluster manager that retries by itself.
         if !self.container_is_running(container) && !if_ended {
             self.add_rollback(
                 0,
@@ -44,17 +46,17 @@ impl<'a> Planner<'a> {
                 },
             );
         }
-        self.ensure_stopped(spec);
+        self.add_container_stop(spec);
         self.add_container_start(spec, !if_ended);
     }
 
-    pub(super) fn stop_container(&mut self, container: &str) {
-        let Some(spec) = self.active_container(container) else {
+    pub(super) fn plan_container_stop(&mut self, container: &str) {
+        let Some(spec) = self.require_container_on_active_node(container) else {
             return;
         };
         for other in &self.resource.containers {
             if other.after.contains(&spec.name) && !self.is_kept_stopped(&other.name) {
-                self.warn(
+                self.add_warning(
                     Code::ContainerState,
                     format!("container {}", other.name),
                     format!("it starts after {container}, and will run without it"),
@@ -74,8 +76,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    pub(super) fn start_container(&mut self, container: &str) {
-        let Some(spec) = self.active_container(container) else {
+    pub(super) fn plan_container_start(&mut self, container: &str) {
+        let Some(spec) = self.require_container_on_active_node(container) else {
             return;
         };
         let name = spec.name.clone();
@@ -86,8 +88,8 @@ impl<'a> Planner<'a> {
         if self.container_is_running(container) {
             return;
         }
-        // The configuration is checked here, because other operations skip a container that is kept
-        // stopped.
+        // The container's configuration may never have been checked, because other operations skip
+        // a container that is kept stopped. So it is checked before this start.
         if let Some(problem) = self
             .facts
             .containers
@@ -95,7 +97,7 @@ impl<'a> Planner<'a> {
             .and_then(|it| it.problem.as_ref())
         {
             let remedy = "correct its configuration in the store";
-            self.error(
+            self.add_error(
                 Code::ContainerConfig,
                 format!("container {container}"),
                 problem,
@@ -130,7 +132,7 @@ impl<'a> Planner<'a> {
         });
         if let Some((address, other)) = conflicts.next().filter(|_| self.is_kept_stopped(container))
         {
-            self.error(
+            self.add_error(
                 Code::ContainerAddress,
                 format!("container {container}"),
                 format!("container {other} has its address, {address}"),
@@ -139,14 +141,15 @@ impl<'a> Planner<'a> {
         }
     }
 
-    pub(super) fn rollback(&mut self, container: &str, name: &str, keep_as: &str) {
-        let Some(spec) = self.active_container(container) else {
+    pub(super) fn plan_rollback_to_snapshot(&mut self, container: &str, name: &str, keep_as: &str) {
+        let Some(spec) = self.require_container_on_active_node(container) else {
             return;
         };
         self.require_complete_snapshot(container, name);
         self.findings.extend(self.facts.data_in_use(container));
-        // A rerun saves the state again under an unused name, because the container may have run in
-        // between.
+        // The container's present state is saved as a snapshot under the first unused name of
+        // `keep_as`, `keep_as-2` and so on. An interrupted run's snapshot is not reused, because
+        // the container may have run since.
         let numbered = (2..).map(|number| format!("{keep_as}-{number}"));
         let mut names = std::iter::once(keep_as.to_owned()).chain(numbered);
         let keep_as = names.find(|name| self.find_snapshot(container, name).is_none());
@@ -159,8 +162,8 @@ impl<'a> Planner<'a> {
                 },
             );
         }
-        self.ensure_stopped(spec);
-        self.snapshot(container, &keep_as.unwrap_or_default());
+        self.add_container_stop(spec);
+        self.plan_snapshot(container, &keep_as.unwrap_or_default());
         self.mark_irreversible(Irreversible::StepsDone);
         self.add_step(
             Action::RollBack {
@@ -179,16 +182,16 @@ impl<'a> Planner<'a> {
         }
     }
 
-    pub(super) fn remove_container(&mut self, container: &str, erase: &Attestation) {
+    pub(super) fn plan_container_removal(&mut self, container: &str, erase: &Attestation) {
         self.check_name_is_valid(container);
-        if self.running_resource().is_none() || !self.require_mounted_store() {
+        if self.require_drbd_up().is_none() || !self.require_mounted_store() {
             return;
         }
         let facts = self.facts;
         if facts.containers.contains_key(container)
             || facts.unplaced_containers.iter().any(|c| c == container)
         {
-            self.error(
+            self.add_error(
                 Code::ContainerState,
                 format!("container {container}"),
                 "it is running or still in the placement",
@@ -228,29 +231,29 @@ impl<'a> Planner<'a> {
 
     /// Returns the container's entry in the placement, after checking that this node is active and
     /// that the container is not frozen. Adds an error if it returns `None`.
-    fn active_container(&mut self, container: &str) -> Option<&'a ContainerSpec> {
-        let drbd = self.running_resource()?;
+    fn require_container_on_active_node(&mut self, container: &str) -> Option<&'a ContainerSpec> {
+        let drbd = self.require_drbd_up()?;
         if !self.require_mounted_store() {
             return None;
         }
-        self.check_primary_is_recorded(drbd, &REQUESTS_EXPLAINING_PRIMARY);
+        self.check_primary_is_recorded_owner(drbd, &REQUESTS_EXCUSING_UNRECORDED_PRIMARY);
         let resource = self.resource;
         let spec = resource.containers.iter().find(|c| c.name == container);
         if spec.is_none() {
             let names: Vec<_> = resource.containers.iter().map(|c| &c.name).collect();
-            self.error(
+            self.add_error(
                 Code::ContainerMissing,
                 format!("container {container}"),
                 format!("the placement of {} has no such container", resource.name),
                 format!("it has {}", listed(&names)),
             );
         }
-        spec.filter(|_| !self.report_if_frozen(container, false))
+        spec.filter(|_| !self.report_if_container_frozen(container, false))
     }
 
     /// Adds a step that stops the container, or that verifies that its processes are gone if it
     /// does not run.
-    fn ensure_stopped(&mut self, spec: &ContainerSpec) {
+    fn add_container_stop(&mut self, spec: &ContainerSpec) {
         let name = spec.name.clone();
         if self.container_is_running(&name) {
             self.add_reversible_step(Action::StopContainer { name }, spec.stop_within());

@@ -71,19 +71,19 @@ impl fmt::Display for GroupRequest {
     }
 }
 
-/// This node's part for all resources.
+/// The plans that this node runs for a request that concerns all resources.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct GroupPlan {
-    /// The request.
+    /// The request for which the plans were made.
     pub group: GroupRequest,
-    /// The node it runs on.
+    /// The node on which the plans run.
     pub node: String,
-    /// What this node takes over.
+    /// The plans for the resources that this node takes over.
     pub takes: Vec<Plan>,
-    /// What this node releases, at the same time.
+    /// The plans for the resources that this node releases. They run at the same time as `takes`.
     pub gives: Vec<Plan>,
     /// The resources that need no action, and why.
     pub stays: Vec<(String, String)>,

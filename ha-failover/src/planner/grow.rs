@@ -20,16 +20,16 @@ const MAX_BTRFS_SECTOR_BYTES: u64 = 64 << 10;
 const MIN_BTRFS_RESIZE_BYTES: u64 = 256 << 20;
 
 impl Planner<'_> {
-    pub(super) fn grow(&mut self, peer_offers: Option<u64>, wait_sync: bool) {
+    pub(super) fn plan_store_growth(&mut self, peer_offers: Option<u64>, wait_sync: bool) {
         let facts = self.facts;
         let name = self.resource_name();
         let peer = self.peer_names_text();
-        let Some(drbd) = self.running_resource() else {
+        let Some(drbd) = self.require_drbd_up() else {
             return;
         };
         self.check_all_connected(drbd);
         if drbd.role != Role::Primary && drbd.primary_peer().is_none() {
-            self.error(
+            self.add_error(
                 Code::NotPrimary,
                 &name,
                 "no node is Primary, and DRBD grows a device only while one is",
@@ -40,11 +40,11 @@ impl Planner<'_> {
         let store = facts.mount.store.clone();
         if is_primary {
             match &store {
-                None => self.error(
+                None => self.add_error(
                     Code::StoreNotMounted,
                     self.resource.mount.display().to_string(),
                     "a file system can grow only while it is mounted",
-                    advice!("{} first", self.remedy_here(Run::Start)),
+                    advice!("{} first", self.remedy_on_this_node(Run::Start)),
                 ),
                 Some(store) => self.check_mounted_store(store),
             }
@@ -70,7 +70,7 @@ impl Planner<'_> {
                             QUICK_STEP_DEADLINE,
                         );
                     }
-                    (None, Some(why)) => self.warn(
+                    (None, Some(why)) => self.add_warning(
                         Code::PartitionNotGrowable,
                         &disk,
                         why,
@@ -82,8 +82,9 @@ impl Planner<'_> {
             let backing = facts.backing.get(&number);
             let offers = backing.and_then(|b| b.offers);
             let size = volume.size.unwrap_or(0);
-            // If the space that the disk offers is unknown, the volume is assumed to grow only if
-            // no size is recorded for the disk and the disk is larger than the volume.
+            // A volume can grow if its disk offers more space than the volume uses. If the usable
+            // space is unknown, the disk's raw size is compared instead, but only if the ledger
+            // records no earlier size of the disk.
             grows |= match (offers, backing) {
                 (Some(offers), _) => offers > size,
                 (None, Some(backing)) => backing.noted.is_none() && backing.size > size,
@@ -100,7 +101,7 @@ impl Planner<'_> {
             if number == self.resource.volume
                 && let Some(theirs) = peer_offers.filter(|theirs| *theirs <= size)
             {
-                self.error(
+                self.add_error(
                     Code::PeerDiskSmaller,
                     &name,
                     format!(
@@ -130,7 +131,7 @@ impl Planner<'_> {
             self.check_all_in_sync(drbd);
         }
         if any_device_grows {
-            self.warn(
+            self.add_warning(
                 Code::PeerDiskNotUpToDate,
                 &name,
                 format!(
@@ -157,7 +158,7 @@ impl Planner<'_> {
                 .filter(|_| any_device_grows);
             let new_size = partition.or(backing.and_then(|b| b.offers)).or(size);
             if let Some(new_size) = new_size.filter(|s| *s < MIN_BTRFS_RESIZE_BYTES) {
-                self.error(
+                self.add_error(
                     Code::StoreTooSmall,
                     self.resource.mount.display().to_string(),
                     format!(
@@ -189,14 +190,14 @@ impl Planner<'_> {
             self.add_step(Action::AwaitSync, self.resource.deadlines.sync);
             self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
         } else if any_volume_grows {
-            self.warn(
+            self.add_warning(
                 Code::NothingToDo,
                 &name,
                 "this node's disk has already been enlarged",
                 format!("run `failover grow {name}` on {peer}, the active node"),
             );
         } else {
-            self.error(
+            self.add_error(
                 Code::NothingToGrow,
                 &name,
                 format!("the disk has no unused space: {}", usage_texts.join(", ")),

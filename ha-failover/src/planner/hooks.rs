@@ -21,8 +21,9 @@ impl Planner<'_> {
         if hooks.activate.is_none() {
             return;
         }
-        if !self.before.was_mounted {
-            // An interrupted run may have called the hook already.
+        if !self.rollback_baseline.was_mounted {
+            // If the store is already mounted, an interrupted run may have called the `activate`
+            // hook, so the rollback runs `deactivate` whichever step fails.
             let from = if self.facts.mount.store.is_some() {
                 0
             } else {
@@ -47,8 +48,8 @@ impl Planner<'_> {
 
     /// Adds the `deactivate` hook to a switchover. It must run before the demotion, which lets the
     /// target run its `activate` hook.
-    pub(super) fn deactivate_before_handover(&mut self) {
-        let from = if self.has_interrupted("release") {
+    pub(super) fn add_deactivate_hook_before_handover(&mut self) {
+        let from = if self.has_interrupted_operation("release") {
             0
         } else {
             self.steps.len()
@@ -62,8 +63,8 @@ impl Planner<'_> {
 
     /// Adds the `deactivate` hook at the end of a stop, so that a hook that hangs on an unreachable
     /// API cannot delay the demotion.
-    pub(super) fn deactivate_after_stop(&mut self) {
-        if self.before.was_primary || self.before.was_mounted {
+    pub(super) fn add_deactivate_hook_after_stop(&mut self) {
+        if self.rollback_baseline.was_primary || self.rollback_baseline.was_mounted {
             self.steps.extend(deactivate_hook_step(self.resource));
         }
     }

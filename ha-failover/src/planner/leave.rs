@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Planner, QUICK_STEP_DEADLINE, REQUESTS_EXPLAINING_PRIMARY};
+use super::{Planner, QUICK_STEP_DEADLINE, REQUESTS_EXCUSING_UNRECORDED_PRIMARY};
 use crate::base::finding::{Code, Severity};
 use crate::base::human;
 use crate::model::action::Action;
@@ -104,7 +104,7 @@ impl Plan {
 impl Planner<'_> {
     /// Adds whichever of these steps remain, with their rollback: stop the containers, unmount the
     /// store, demote the node.
-    pub(super) fn stop_serving(&mut self) {
+    pub(super) fn add_stop_serving_steps(&mut self) {
         self.stop_containers();
         self.unmount_and_demote();
     }
@@ -113,8 +113,9 @@ impl Planner<'_> {
         let facts = self.facts;
         let resource = self.resource;
         let mounted = facts.mount.store.is_some();
-        // An undo must also restart what an interrupted run has stopped.
-        let before = self.before.clone();
+        // The rollback must also restart the containers that an interrupted run has stopped, so it
+        // needs the state from before that run.
+        let before = self.rollback_baseline.clone();
         for container in resource.containers.iter().rev() {
             let name = container.name.clone();
             let waits_for = resource.stops_after(container);
@@ -126,13 +127,13 @@ impl Planner<'_> {
                         .waits_for = waits_for;
                     continue;
                 }
-                Some(ContainerState::Frozen) => self.error(
+                Some(ContainerState::Frozen) => self.add_error(
                     Code::ContainerState,
                     format!("container {name}"),
                     "FROZEN: it cannot shut down",
                     "thaw it (lxc-unfreeze) and run the command again",
                 ),
-                Some(ContainerState::Other(word)) => self.error(
+                Some(ContainerState::Other(word)) => self.add_error(
                     Code::ContainerState,
                     format!("container {name}"),
                     format!("{word}: a state change is in progress"),
@@ -151,7 +152,7 @@ impl Planner<'_> {
     }
 
     fn unmount_and_demote(&mut self) {
-        let (resource, before) = (self.resource, self.before.clone());
+        let (resource, before) = (self.resource, self.rollback_baseline.clone());
         let deadlines = &resource.deadlines;
         let mounted = self.facts.mount.store.is_some();
         let unmount = Action::Unmount {
@@ -169,7 +170,7 @@ impl Planner<'_> {
         }
     }
 
-    pub(super) fn stop(&mut self) {
+    pub(super) fn plan_stop_resource(&mut self) {
         if self.facts.drbd.is_none() && self.facts.mount.store.is_none() {
             // The resource is not configured in the kernel, so nothing runs here. The ledger can
             // still say `serving` if the node failed while it was active.
@@ -178,12 +179,12 @@ impl Planner<'_> {
             }
             return;
         }
-        let Some(drbd) = self.running_resource() else {
+        let Some(drbd) = self.require_drbd_up() else {
             return;
         };
-        self.check_store_holders();
+        self.check_store_has_no_other_users();
         let first_new_finding = self.findings.len();
-        self.check_primary_is_recorded(drbd, &REQUESTS_EXPLAINING_PRIMARY);
+        self.check_primary_is_recorded_owner(drbd, &REQUESTS_EXCUSING_UNRECORDED_PRIMARY);
         for finding in &mut self.findings[first_new_finding..] {
             // A Primary that is not the recorded owner may still stop: stopping is always safe.
             finding.severity = Severity::Warning;
@@ -194,46 +195,46 @@ impl Planner<'_> {
             }
             return;
         }
-        self.stop_serving();
+        self.add_stop_serving_steps();
         self.add_step(Action::RecordReleased, QUICK_STEP_DEADLINE);
     }
 
     /// Stops although the kernel suspends the writes, where a normal stop would
     /// hang like any other process that accesses the store.
-    pub(super) fn stop_failing_writes(&mut self, accept: &Attestation) {
+    pub(super) fn plan_stop_failing_held_writes(&mut self, accept: &Attestation) {
         let facts = self.facts;
         let mounted = facts.mount.store.is_some();
-        // After the loss of quorum, DRBD may already have demoted this node under its mounted
-        // store.
+        // A Secondary with a mounted store also counts as having lost quorum, because DRBD may
+        // demote a Primary without quorum while the store is still mounted.
         let has_lost_quorum = |d: &Drbd| match d.role {
             Role::Primary => d.lacks_quorum(),
             _ => d.quorum.is_some() && mounted,
         };
         if facts.drbd.as_ref().is_some_and(has_lost_quorum) {
-            self.stop_without_quorum(accept);
+            self.plan_stop_without_quorum(accept);
             return;
         }
         let name = self.resource_name();
         let peer = self.peer_names_text();
-        // A node has no disk if the disk failed, or if an interrupted run of this request detached
-        // it.
+        // Writes cannot complete while I/O is suspended for fencing, or without a disk. The disk
+        // may have failed, or an interrupted run of this request may have detached it.
         let cannot_write = |d: &Drbd| d.suspended_for_fencing || d.has_lost_its_disks();
         let Some(drbd) = facts
             .drbd
             .as_ref()
             .filter(|d| !d.connected() && cannot_write(d))
         else {
-            self.stop();
-            if self.tolerate_holders() {
-                // The unmount may fail because of the holders, and the containers must then stay
-                // stopped.
-                self.undo.clear();
+            self.plan_stop_resource();
+            if self.downgrade_busy_store_errors() {
+                // Something else keeps the store busy, so the unmount may fail. The containers must
+                // stay stopped even then, so the plan has no rollback.
+                self.rollback_steps.clear();
             }
             return;
         };
-        self.check_store_holders();
-        self.tolerate_holders();
-        self.warn(
+        self.check_store_has_no_other_users();
+        self.downgrade_busy_store_errors();
+        self.add_warning(
             Code::IoSuspended,
             &name,
             "the containers and all other processes that use the store are killed, and the \
@@ -255,14 +256,15 @@ impl Planner<'_> {
         if drbd.role == Role::Primary {
             self.add_downtime_step(Action::Demote, deadlines.demote);
         }
-        // DRBD reconnects the resource only after it was taken down and brought up again.
+        // The resource is taken down, because after its writes were failed DRBD reconnects it only
+        // once it has been brought up anew.
         self.add_step(Action::TakeDown, deadlines.drbd);
         self.add_step(Action::RecordReleased, QUICK_STEP_DEADLINE);
     }
 
     /// Downgrades to warnings the findings about anything that keeps the store busy, and returns
     /// whether there are any.
-    fn tolerate_holders(&mut self) -> bool {
+    fn downgrade_busy_store_errors(&mut self) -> bool {
         let mut found = false;
         for finding in &mut self.findings {
             if matches!(
@@ -285,15 +287,16 @@ impl Planner<'_> {
 
     /// Plans the stop of a node that has lost quorum. DRBD lets no write through, or has made this
     /// node Secondary while it served.
-    fn stop_without_quorum(&mut self, accept: &Attestation) {
+    fn plan_stop_without_quorum(&mut self, accept: &Attestation) {
         let first_new_finding = self.findings.len();
-        self.check_store_holders();
+        self.check_store_has_no_other_users();
         for finding in &mut self.findings[first_new_finding..] {
-            // Holders of the store do not prevent this stop: their reads and writes fail anyway.
+            // Processes and mounts that keep the store busy are only a warning: without quorum,
+            // their reads and writes fail anyway.
             finding.severity = Severity::Warning;
         }
         let name = self.resource_name();
-        self.warn(
+        self.add_warning(
             Code::NoQuorum,
             &name,
             "the containers are killed, as in a power failure: DRBD allows no writes without \
@@ -311,13 +314,13 @@ impl Planner<'_> {
 
     /// Refuses a release unless the peer is waiting to take over. Without a waiting peer, the
     /// service would be down until this node starts it again.
-    fn check_peer_is_waiting(&mut self, armed: &Armed, peer: &str) {
+    fn check_peer_waits_to_take_over(&mut self, armed: &Armed, peer: &str) {
         let name = self.resource_name();
         let take_back = human::duration(self.resource.deadlines.take_back);
         let how = match armed {
             Armed::Yes => return,
             Armed::Alone => {
-                self.warn(
+                self.add_warning(
                     Code::PeerNotArmed,
                     &name,
                     format!("the service stops whether or not {peer} waits to take over"),
@@ -331,7 +334,7 @@ impl Planner<'_> {
             Armed::No(how) => how.as_str(),
             Armed::NotAsked => "it was not asked",
         };
-        self.error(
+        self.add_error(
             Code::PeerNotArmed,
             &name,
             format!(
@@ -348,13 +351,13 @@ impl Planner<'_> {
 
     /// Returns the node that is to take the store: `to`, or else the only other node with a
     /// replica. Adds an error and returns `None` if neither identifies a peer.
-    fn release_target(&mut self, to: Option<&str>) -> Option<String> {
+    fn choose_release_target(&mut self, to: Option<&str>) -> Option<String> {
         let name = self.resource_name();
         let others = self.other_replica_nodes();
         match (to, &others[..]) {
             (Some(to), _) if others.contains(&to) => Some(to.to_owned()),
             (Some(to), _) => {
-                self.error(
+                self.add_error(
                     Code::NodeNotInPlacement,
                     to,
                     format!("it is not a peer with a replica of {name}"),
@@ -364,7 +367,7 @@ impl Planner<'_> {
             }
             (None, [only]) => Some((*only).to_owned()),
             (None, _) => {
-                self.error(
+                self.add_error(
                     Code::PeerNotArmed,
                     &name,
                     format!("none of {} waits to take over", listed(&others)),
@@ -378,17 +381,17 @@ impl Planner<'_> {
         }
     }
 
-    pub(super) fn release(
+    pub(super) fn plan_release_to_peer(
         &mut self,
         to: Option<&str>,
         peer_placement: Option<&str>,
         peer_armed: &Armed,
     ) {
         let name = self.resource_name();
-        let Some(drbd) = self.running_resource() else {
+        let Some(drbd) = self.require_drbd_up() else {
             return;
         };
-        self.compare_placement(peer_placement);
+        self.check_peer_placement_matches(peer_placement);
         if drbd.role != Role::Primary {
             let is_recorded_owner = self.facts.ledger.owner.as_deref() == Some(&self.facts.node);
             if let Some(serves) = drbd.primary_peer() {
@@ -397,7 +400,7 @@ impl Planner<'_> {
                     let node = serves.to_owned();
                     self.add_step(Action::RecordPeerOwns { node }, QUICK_STEP_DEADLINE);
                 } else {
-                    self.warn(
+                    self.add_warning(
                         Code::NothingToDo,
                         &name,
                         format!("it is active on {serves}, not on this node"),
@@ -406,8 +409,8 @@ impl Planner<'_> {
                 }
                 return;
             }
-            if !self.has_interrupted("release") {
-                self.error(
+            if !self.has_interrupted_operation("release") {
+                self.add_error(
                     Code::NotPrimary,
                     &name,
                     "this node is not active",
@@ -418,20 +421,20 @@ impl Planner<'_> {
                 return;
             }
         }
-        let Some(peer) = self.release_target(to) else {
+        let Some(peer) = self.choose_release_target(to) else {
             return;
         };
         self.check_connected_to(drbd, &[&peer]);
         // After an interrupted release the service may already be down, so the rerun continues
         // whether or not the peer is waiting.
-        if !self.has_interrupted("release") {
-            self.check_peer_is_waiting(peer_armed, &peer);
+        if !self.has_interrupted_operation("release") {
+            self.check_peer_waits_to_take_over(peer_armed, &peer);
         }
         self.warn_of_changed_placement();
         let connected_target = drbd.peers.get(&peer).filter(|p| p.connected());
         let is_diskless = connected_target.is_some() && drbd.has_lost_its_disks();
         if is_diskless && connected_target.is_some_and(|p| p.all_disks(Disk::UpToDate)) {
-            self.warn(
+            self.add_warning(
                 Code::DiskNotUpToDate,
                 &name,
                 format!("the disk is detached: all I/O goes to the disk of {peer}"),
@@ -442,7 +445,7 @@ impl Planner<'_> {
         }
         for (container, facts) in &self.facts.containers {
             if let Some(problem) = facts.problem.as_ref().filter(|_| !facts.kept_stopped) {
-                self.error(
+                self.add_error(
                     Code::ContainerConfig,
                     format!("container {container}"),
                     problem,
@@ -451,12 +454,12 @@ impl Planner<'_> {
             }
         }
         if drbd.role == Role::Primary {
-            self.check_primary_is_recorded(drbd, &REQUESTS_EXPLAINING_PRIMARY);
-            self.check_store_holders();
+            self.check_primary_is_recorded_owner(drbd, &REQUESTS_EXCUSING_UNRECORDED_PRIMARY);
+            self.check_store_has_no_other_users();
             if let Some(store) = &self.facts.mount.store
                 && !store.device_errors.is_empty()
             {
-                self.warn(
+                self.add_warning(
                     Code::StoreErrors,
                     self.resource.mount.display().to_string(),
                     format!(
@@ -470,7 +473,7 @@ impl Planner<'_> {
             if let Some(store) = &self.facts.mount.store
                 && store.read_only
             {
-                self.warn(
+                self.add_warning(
                     Code::StoreReadOnly,
                     self.resource.mount.display().to_string(),
                     "mounted read-only, perhaps after I/O errors",
@@ -483,7 +486,7 @@ impl Planner<'_> {
             self.add_step(Action::ResyncPeer { node }, self.resource.deadlines.sync);
         }
         self.stop_containers();
-        self.deactivate_before_handover();
+        self.add_deactivate_hook_before_handover();
         self.unmount_and_demote();
         let node = peer.clone();
         self.add_downtime_step(
@@ -494,9 +497,10 @@ impl Planner<'_> {
         self.add_step(Action::RecordPeerOwns { node }, QUICK_STEP_DEADLINE);
         let policy = drbd.fencing.as_ref().or(self.facts.conf.fencing.as_ref());
         let suspends_io = policy.is_some_and(|policy| policy == "resource-and-stonith");
-        // The quorum engine does not use fencing.
+        // The warning about weak fencing does not apply if DRBD's quorum decides the failover,
+        // because that mode uses no fencing.
         if !suspends_io && !self.resource.by_quorum() {
-            self.warn(
+            self.add_warning(
                 Code::WeakPromise,
                 &name,
                 format!(

@@ -14,30 +14,30 @@ use crate::model::action::Action;
 use crate::model::facts::{Disk, Drbd, Role};
 
 impl Planner<'_> {
-    pub(super) fn resync(&mut self) {
+    pub(super) fn plan_resync_from_peer(&mut self) {
         let name = self.resource_name();
-        let Some(drbd) = self.running_resource() else {
+        let Some(drbd) = self.require_drbd_up() else {
             return;
         };
         let peer = self.choose_sync_source(drbd);
         if drbd.role == Role::Primary {
-            self.error(
+            self.add_error(
                 Code::Serving,
                 &name,
                 "this node is Primary, so its replica is in use",
                 advice!(
                     "run it on the node with the bad replica. If that is this node: {}, this command again, then {} \
                      here ({peer} keeps the correct replica)",
-                    self.remedy_here(Run::Stop),
-                    self.remedy_here(Run::Start)
+                    self.remedy_on_this_node(Run::Stop),
+                    self.remedy_on_this_node(Run::Start)
                 ),
             );
             return;
         }
-        // DRBD can also be out of sync because an interrupted run has disconnected, or because the
-        // resync is still running. Both cases continue below.
+        // There is nothing to do only if the peer is connected and in sync. If an interrupted run
+        // has left it disconnected, or a resync is still running, planning continues.
         if drbd.in_sync_with(&peer) {
-            self.warn(
+            self.add_warning(
                 Code::NothingToDo,
                 &name,
                 format!("DRBD knows of no difference from the replica on {peer}"),
@@ -45,9 +45,9 @@ impl Planner<'_> {
             );
             return;
         }
-        // An interrupted run recorded the difference in the ledger before it disconnected. Without
-        // that record, it is unknown which replica DRBD considers newer after a reconnect: it may
-        // be this node's bad replica.
+        // A resync may start from a disconnected state only to continue an interrupted run, which
+        // shows in the difference that it recorded in the ledger. After any other disconnect, DRBD
+        // might consider this node's bad replica the newer one, and overwrite the good replica.
         let was_interrupted =
             self.facts.ledger.differs_kib.is_some() && self.facts.split_brain.is_none();
         let connected_peer = drbd.peers.get(&peer).filter(|p| p.connected());
@@ -56,7 +56,7 @@ impl Planner<'_> {
             return;
         }
         if connected_peer.is_some_and(|p| !p.all_disks(Disk::UpToDate)) {
-            self.error(
+            self.add_error(
                 Code::PeerDiskNotUpToDate,
                 &name,
                 format!("the replica on {peer} is not UpToDate, so it cannot be the sync source"),
@@ -65,7 +65,7 @@ impl Planner<'_> {
         }
         if let Some(kib) = drbd.marked(&peer) {
             let size = human::kib(kib);
-            self.warn(
+            self.add_warning(
                 Code::OutOfSync,
                 &name,
                 format!("{size} of this replica will be overwritten from {peer}"),
@@ -98,7 +98,7 @@ impl Planner<'_> {
     fn adjust_drbd_settings(&mut self) {
         let (name, facts) = (self.resource_name(), self.facts);
         for change in &facts.differs_offline {
-            self.warn(
+            self.add_warning(
                 Code::ResourceDiffers,
                 &name,
                 format!("drbd.conf also needs `{change}`, which would interrupt replication and is not applied"),
@@ -107,18 +107,18 @@ impl Planner<'_> {
         }
         for drift in &facts.drift {
             let remedy = "the file is applied on this node; reload the other nodes, too";
-            self.warn(Code::ResourceDiffers, &name, drift.to_string(), remedy);
+            self.add_warning(Code::ResourceDiffers, &name, drift.to_string(), remedy);
         }
         let mut settings: Vec<_> = facts.drift.iter().map(|d| d.setting.clone()).collect();
         settings.dedup();
         // A change of settings would block in the kernel while writes are suspended, so
-        // `running_resource` must refuse that case.
-        if !settings.is_empty() && self.running_resource().is_some() {
+        // `require_drbd_up` must refuse that case.
+        if !settings.is_empty() && self.require_drbd_up().is_some() {
             self.add_step(Action::Adjust { settings }, self.resource.deadlines.drbd);
         }
     }
 
-    pub(super) fn reload(&mut self) {
+    pub(super) fn plan_config_reload(&mut self) {
         let name = self.resource_name();
         let facts = self.facts;
         self.adjust_drbd_settings();
@@ -128,14 +128,14 @@ impl Planner<'_> {
         }
         let Some(record) = facts.store.as_ref().filter(|r| r.owner == facts.node) else {
             if facts.drbd.is_none() {
-                self.error(
+                self.add_error(
                     Code::NotPrimary,
                     &name,
                     "it is down on this node, so there is nothing to reload",
                     format!("`failover up {name}` uses the current files"),
                 );
             } else if self.steps.is_empty() {
-                self.warn(
+                self.add_warning(
                     Code::NothingToDo,
                     &name,
                     "the kernel has the settings of drbd.conf, and this node is not active",
@@ -153,7 +153,7 @@ impl Planner<'_> {
             return;
         }
         if differences.is_empty() {
-            self.warn(
+            self.add_warning(
                 Code::NothingToDo,
                 &name,
                 "it already uses the placement of this file",
@@ -168,7 +168,7 @@ impl Planner<'_> {
             .filter(|d| !identity_changes.contains(d))
             .collect();
         for what in identity_changes {
-            self.error(
+            self.add_error(
                 Code::PlacementDiffers,
                 &name,
                 format!("the file describes another store: {what}"),
@@ -176,14 +176,14 @@ impl Planner<'_> {
             );
         }
         for what in other_changes {
-            self.warn(
+            self.add_warning(
                 Code::PlacementDiffers,
                 &name,
                 what,
                 "`here` is the file, `there` is the placement in use; the file will be applied on this node",
             );
         }
-        self.check_startable();
+        self.check_service_can_start();
         self.add_step(Action::RecordPlacement, QUICK_STEP_DEADLINE);
     }
 }

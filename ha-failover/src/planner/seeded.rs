@@ -23,12 +23,12 @@ pub(crate) enum Fault {
 }
 
 /// Makes the planner commit `fault` on this thread, until this is called with `None`.
-pub(crate) fn plan_with(fault: Option<Fault>) {
+pub(crate) fn inject_planner_fault(fault: Option<Fault>) {
     FAULT.set(fault);
 }
 
-/// Whether the seeded fault is to ignore errors with this code.
-pub(super) fn ignores(code: Code) -> bool {
+/// Whether the fault that a test has injected makes the planner ignore errors with this code.
+pub(super) fn fault_ignores_error(code: Code) -> bool {
     FAULT.get() == Some(Fault::Ignores(code))
 }
 

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Planner, QUICK_STEP_DEADLINE, REQUESTS_EXPLAINING_PRIMARY};
+use super::{Planner, QUICK_STEP_DEADLINE, REQUESTS_EXCUSING_UNRECORDED_PRIMARY};
 use crate::base::finding::Code;
 use crate::base::remedy::{Subcommand as Run, advice};
 use crate::model::action::Action;
@@ -28,7 +28,7 @@ impl Planner<'_> {
     ///
     /// `can_fail_back` says whether another node can serve if a container does not start here.
     /// Unless the placement decides otherwise, a failed start is rolled back only in that case.
-    pub(super) fn start_serving(
+    pub(super) fn add_start_serving_steps(
         &mut self,
         promote: Option<Action>,
         takeover: bool,
@@ -44,7 +44,7 @@ impl Planner<'_> {
         let deadlines = &resource.deadlines;
         // The rollback also undoes the steps of an interrupted earlier run, but keeps what was in
         // place before that run.
-        let before = self.before.clone();
+        let before = self.rollback_baseline.clone();
         if let Some(action) = promote {
             self.add_reversible_step(action, deadlines.promote);
         } else if !before.was_primary {
@@ -67,8 +67,9 @@ impl Planner<'_> {
         self.add_downtime_step(Action::Claim { takeover }, QUICK_STEP_DEADLINE);
         self.add_activate_hook(stays_after_failure);
         for container in &resource.containers {
-            // Whether a container is kept stopped is unknown while the store is not mounted. The
-            // steps are then planned, and skip such a container when they run.
+            // A container that is marked as kept stopped gets no steps. The mark cannot be read
+            // while the store is unmounted, so the steps are then planned anyway, and check the
+            // mark when they run.
             if self.is_kept_stopped(&container.name) {
                 continue;
             }
@@ -83,7 +84,7 @@ impl Planner<'_> {
                 if !before.running.contains(&name) {
                     self.add_rollback(0, &start);
                 }
-            } else if self.report_if_frozen(&name, takeover) {
+            } else if self.report_if_container_frozen(&name, takeover) {
                 continue;
             } else {
                 let step = self.add_reversible_step(start, container.start_deadline);
@@ -113,9 +114,12 @@ impl Planner<'_> {
                 step.waits_for = waits_for;
             }
         }
-        let demotes = self.undo.iter().any(|u| u.action == Action::Demote);
-        // The rollback records a release, unless it leaves this node Primary and serving as it was
-        // before.
+        let demotes = self
+            .rollback_steps
+            .iter()
+            .any(|u| u.action == Action::Demote);
+        // The rollback ends by recording in the ledger that this node no longer serves, unless the
+        // node was already serving before and stays Primary.
         if demotes || !before.was_serving {
             let claimed_in = facts.ledger.claimed_in.as_deref();
             let already_claimed = facts.ledger.serving && claimed_in == Some(&facts.boot_id);
@@ -126,7 +130,7 @@ impl Planner<'_> {
 
     /// Reports a frozen container, and returns whether `name` is frozen. A start does not thaw it.
     /// In a takeover this is only a warning, so that the other containers still start.
-    pub(super) fn report_if_frozen(&mut self, name: &str, takeover: bool) -> bool {
+    pub(super) fn report_if_container_frozen(&mut self, name: &str, takeover: bool) -> bool {
         let facts = self.facts;
         let container = facts.containers.get(name);
         if container.is_none_or(|c| c.state != Some(ContainerState::Frozen)) {
@@ -139,28 +143,30 @@ impl Planner<'_> {
             self.resource.lxcpath.display()
         );
         if takeover {
-            self.warn(Code::ContainerState, subject, message, remedy);
+            self.add_warning(Code::ContainerState, subject, message, remedy);
         } else {
-            self.error(Code::ContainerState, subject, message, remedy);
+            self.add_error(Code::ContainerState, subject, message, remedy);
         }
         true
     }
 
-    pub(super) fn start(&mut self) {
+    pub(super) fn plan_start_resource(&mut self) {
         let name = self.resource_name();
         let facts = self.facts;
         let ledger = &facts.ledger;
-        let Some(drbd) = self.running_resource() else {
+        let Some(drbd) = self.require_drbd_up() else {
             return;
         };
         if let Some(peer) = drbd.primary_peer() {
-            self.error(
+            self.add_error(
                 Code::PeerPrimary,
                 &name,
                 format!("{peer} is Primary and active"),
                 advice!(
                     "{} moves it here",
-                    self.remedy_here(Run::Switch).with("--to").with(&facts.node)
+                    self.remedy_on_this_node(Run::Switch)
+                        .with("--to")
+                        .with(&facts.node)
                 ),
             );
             return;
@@ -169,13 +175,15 @@ impl Planner<'_> {
         if drbd.role != Role::Primary {
             let owner = ledger.owner.as_deref().filter(|o| *o != facts.node);
             if let Some(owner) = owner {
-                self.error(
+                self.add_error(
                     Code::OwnedByPeer,
                     &name,
                     format!("{owner} owns it since epoch {}", ledger.epoch),
                     advice!(
                         "start it there, or switch over with {}",
-                        self.remedy_here(Run::Switch).with("--to").with(&facts.node)
+                        self.remedy_on_this_node(Run::Switch)
+                            .with("--to")
+                            .with(&facts.node)
                     ),
                 );
             }
@@ -189,16 +197,17 @@ impl Planner<'_> {
                 self.refuse_start_without_peers(drbd);
             }
         } else {
-            self.check_primary_is_recorded(drbd, &REQUESTS_EXPLAINING_PRIMARY);
+            self.check_primary_is_recorded_owner(drbd, &REQUESTS_EXCUSING_UNRECORDED_PRIMARY);
         }
-        self.check_startable();
-        // An interrupted demotion may have left only another volume Primary.
+        self.check_service_can_start();
+        // An interrupted demotion may have made the store's volume Secondary and left another
+        // volume Primary. The resource's role is then still Primary, so the promotion is repeated.
         let may_be_partly_primary = drbd.volumes.len() > 1 && facts.mount.store.is_none();
         let promotes = drbd.role != Role::Primary || may_be_partly_primary;
         let is_new_epoch = promote != Action::Promote;
-        self.start_serving(promotes.then_some(promote), is_new_epoch, false);
+        self.add_start_serving_steps(promotes.then_some(promote), is_new_epoch, false);
         // If some containers already run, starting the rest does not count as downtime.
-        if !self.before.running.is_empty() {
+        if !self.rollback_baseline.running.is_empty() {
             self.steps.iter_mut().for_each(|step| step.in_gap = false);
         }
     }
@@ -212,7 +221,7 @@ impl Planner<'_> {
         };
         let promote = if facts.answers.off.contains(&peer) {
             let status = self.resource.fence.status_command(&peer);
-            self.evidence.push(EvidenceNeed {
+            self.fence_evidence_needs.push(EvidenceNeed {
                 node: peer.clone(),
                 from: status.map_or("the fence device".into(), |it| format!("`{it}`")),
                 bystander: true,
@@ -222,7 +231,7 @@ impl Planner<'_> {
         } else {
             facts.refused_as_source.then_some(Action::Promote)?
         };
-        self.warn_of_lead(&peer, epoch);
+        self.warn_replica_is_ahead(&peer, epoch);
         Some(promote)
     }
 
@@ -247,13 +256,13 @@ impl Planner<'_> {
             )
         };
         let is_off = if is_single { "is off" } else { "are off" };
-        self.error(
+        self.add_error(
             Code::AskThePeer,
             &name,
             evidence,
             advice!(
                 "restore {peer} or the link and run {}; if {peer} {is_off} permanently, use `failover takeover {name}`",
-                self.remedy_here(Run::Up)
+                self.remedy_on_this_node(Run::Up)
             ),
         );
     }
@@ -269,24 +278,24 @@ impl Planner<'_> {
         source.unwrap_or_default().to_owned()
     }
 
-    pub(super) fn handover(
+    pub(super) fn plan_handover_to_this_node(
         &mut self,
         peer_placement: Option<&str>,
         power: &BTreeMap<String, Power>,
         rolls_back: bool,
     ) {
         let name = self.resource_name();
-        self.compare_placement(peer_placement);
-        self.check_startable();
-        let Some(drbd) = self.running_resource() else {
+        self.check_peer_placement_matches(peer_placement);
+        self.check_service_can_start();
+        let Some(drbd) = self.require_drbd_up() else {
             return;
         };
         if drbd.role == Role::Primary {
-            self.check_primary_is_recorded(drbd, &["handover", "takeover"]);
+            self.check_primary_is_recorded_owner(drbd, &["handover", "takeover"]);
             if self.facts.ledger.owner.as_deref() == Some(&self.facts.node)
-                && !self.has_interrupted("handover")
+                && !self.has_interrupted_operation("handover")
             {
-                self.warn(
+                self.add_warning(
                     Code::NothingToDo,
                     &name,
                     "this node is already active",
@@ -294,7 +303,7 @@ impl Planner<'_> {
                 );
                 return;
             }
-            self.start_serving(None, false, !rolls_back);
+            self.add_start_serving_steps(None, false, !rolls_back);
             return;
         }
         let source = self.handover_source(drbd);
@@ -302,7 +311,7 @@ impl Planner<'_> {
         let peer = drbd.peers.get(&source).filter(|p| p.connected());
         let source_is_diskless = peer.is_some_and(|p| p.has_lost_its_disks());
         if source_is_diskless && drbd.all_disks(Disk::UpToDate) {
-            self.warn(
+            self.add_warning(
                 Code::PeerDiskNotUpToDate,
                 &name,
                 format!("the disk of {source} is detached: there is no redundancy"),
@@ -311,18 +320,19 @@ impl Planner<'_> {
         } else {
             self.check_in_sync_with(drbd, &source);
         }
-        let off = self.require_bystanders_off(drbd, &source, power);
+        let off = self.require_unreachable_replicas_off(drbd, &source, power);
         // With no Primary in sight, a node that is now off may have served last, and may have
         // writes that both connected nodes lack.
         if !off.is_empty() && drbd.primary_peer().is_none() {
             let takeover = format!("use `failover takeover {name}`");
             let (facts, off) = (self.facts, listed(&off));
             let uses_etcd = self.resource.has_record();
-            // A node has no proof that it was current after `failover-agent forget --etcd-is-gone`,
-            // for example.
+            // With etcd, the handover also needs a record that this replica was current. That
+            // record is missing after `failover-agent forget --etcd-is-gone`, for example.
             let lacks_proof = facts.ledger.current.is_none() && facts.resync_ended.is_none();
-            if !self.refuse_if_left_behind(&off, &takeover) && uses_etcd && lacks_proof {
-                self.error(
+            if !self.refuse_if_peer_may_have_continued(&off, &takeover) && uses_etcd && lacks_proof
+            {
+                self.add_error(
                     Code::DataMayBeStale,
                     &name,
                     format!("nothing shows that the replica was current when {off} failed"),
@@ -331,8 +341,9 @@ impl Planner<'_> {
             }
         }
         if drbd.unconfirmed_by(&source).is_some() {
-            // Blocks are marked as differing, though no verify has found a difference. The source
-            // has served its version of them, so that version is copied here.
+            // DRBD marks blocks as differing from the node that hands over, although no verify has
+            // found a difference. Clients have seen that node's version, so it is copied here
+            // before this node serves.
             let from = source.clone();
             self.add_step(Action::Resync { from }, self.resource.deadlines.sync);
         }
@@ -346,9 +357,9 @@ impl Planner<'_> {
         } else {
             Action::PromoteFenced { off }
         };
-        self.start_serving(Some(promote), false, !rolls_back);
+        self.add_start_serving_steps(Some(promote), false, !rolls_back);
         if peer.is_some_and(|p| p.role == Role::Secondary) {
-            self.warn(
+            self.add_warning(
                 Code::PeerNotPrimary,
                 &name,
                 format!("{source} is not active"),
@@ -357,10 +368,10 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns the unreachable replicas besides `source` that are off, and makes the plan require
-    /// evidence of that. Any other unreachable replica could be active, and refuses the request,
-    /// because a switchover never powers a node off.
-    fn require_bystanders_off(
+    /// Returns the unreachable nodes with a replica, other than `source`, that are powered off, and
+    /// makes the plan require evidence of that. An unreachable node that is not known to be off
+    /// could be active, so the request is refused: a switchover never powers a node off.
+    fn require_unreachable_replicas_off(
         &mut self,
         drbd: &Drbd,
         source: &str,
@@ -383,7 +394,7 @@ impl Planner<'_> {
             if let (Some(Power::Off), Some(status)) =
                 (power.get(node), self.resource.fence.status_command(node))
             {
-                self.evidence.push(EvidenceNeed {
+                self.fence_evidence_needs.push(EvidenceNeed {
                     node: node.to_owned(),
                     from: format!("`{status}`"),
                     bystander: true,
@@ -395,7 +406,7 @@ impl Planner<'_> {
                 Some(Power::On) => "it is powered on",
                 _ => "its power state is unknown",
             };
-            self.error(
+            self.add_error(
                 Code::NotConnected,
                 &name,
                 format!(

@@ -18,7 +18,7 @@ impl<'a> Planner<'a> {
     pub(super) fn require_mounted_store(&mut self) -> bool {
         let name = self.resource_name();
         let Some(store) = &self.facts.mount.store else {
-            self.error(
+            self.add_error(
                 Code::StoreNotMounted,
                 self.resource.mount.display().to_string(),
                 format!("the store of {name} is not mounted here"),
@@ -48,7 +48,7 @@ impl<'a> Planner<'a> {
 
     pub(super) fn check_name_is_valid(&mut self, name: &str) {
         if !is_plain_name(name) {
-            self.error(
+            self.add_error(
                 Code::BadName,
                 format!("`{name}`"),
                 "cannot be the name of a container or a snapshot",
@@ -73,7 +73,7 @@ impl<'a> Planner<'a> {
                 .filter(|s| s.taken.is_some())
                 .map(|s| s.name.as_str())
                 .collect();
-            self.error(
+            self.add_error(
                 Code::SnapshotMissing,
                 format!("container {container}"),
                 format!(
@@ -89,13 +89,13 @@ impl<'a> Planner<'a> {
         }
     }
 
-    pub(super) fn snapshot(&mut self, container: &str, name: &str) {
+    pub(super) fn plan_snapshot(&mut self, container: &str, name: &str) {
         self.check_name_is_valid(name);
         if !self.require_mounted_store() {
             return;
         }
         if !self.facts.lxcpath.iter().any(|c| c == container) {
-            self.error(
+            self.add_error(
                 Code::ContainerMissing,
                 format!("container {container}"),
                 format!(
@@ -109,7 +109,7 @@ impl<'a> Planner<'a> {
             taken: Some(at), ..
         }) = self.find_snapshot(container, name)
         {
-            self.error(
+            self.add_error(
                 Code::SnapshotExists,
                 format!("container {container}"),
                 format!("snapshot `{name}` was taken at {at}"),
@@ -125,14 +125,14 @@ impl<'a> Planner<'a> {
         );
     }
 
-    pub(super) fn restore_snapshot(&mut self, container: &str, name: &str, into: &str) {
+    pub(super) fn plan_snapshot_restore(&mut self, container: &str, name: &str, into: &str) {
         self.check_name_is_valid(into);
         if !self.require_mounted_store() {
             return;
         }
         self.require_complete_snapshot(container, name);
         if self.facts.lxcpath.iter().any(|c| c == into) {
-            self.error(
+            self.add_error(
                 Code::ContainerExists,
                 format!("container {into}"),
                 "it already exists",
@@ -141,14 +141,14 @@ impl<'a> Planner<'a> {
         }
         let placed = self.resource.containers.iter().any(|c| c.name == into);
         if !placed {
-            self.warn(
+            self.add_warning(
                 Code::ContainerMissing,
                 format!("container {into}"),
                 "it is not in the placement: it moves with the store, but `failover` does not start or stop it",
                 "add it to the placement of all nodes if it should run",
             );
         }
-        self.warn(
+        self.add_warning(
             Code::ContainerAddress,
             format!("container {into}"),
             format!(
@@ -167,7 +167,7 @@ impl<'a> Planner<'a> {
         );
     }
 
-    pub(super) fn delete_snapshot(&mut self, container: &str, name: &str) {
+    pub(super) fn plan_snapshot_deletion(&mut self, container: &str, name: &str) {
         if !self.require_mounted_store() {
             return;
         }

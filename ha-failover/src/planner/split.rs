@@ -15,7 +15,7 @@ use crate::model::action::Action;
 use crate::model::evidence::Attestation;
 
 impl Planner<'_> {
-    pub(super) fn resolve_split_brain(
+    pub(super) fn plan_split_brain_resolution(
         &mut self,
         victim: &str,
         keep: Option<&Path>,
@@ -25,7 +25,7 @@ impl Planner<'_> {
         let facts = self.facts;
         let deadlines = self.resource.deadlines.clone();
         if !self.resource.has_data(victim) {
-            self.error(
+            self.add_error(
                 Code::NodeNotInPlacement,
                 victim,
                 format!("it is not a node with a replica of {name}"),
@@ -33,14 +33,15 @@ impl Planner<'_> {
             );
             return;
         }
-        let Some(drbd) = self.running_resource() else {
+        let Some(drbd) = self.require_drbd_up() else {
             return;
         };
         let is_victim = facts.node == victim;
-        // The peer's handler may still refuse a resync that DRBD shows here.
-        let is_source = drbd.unsent_kib().is_some();
+        // A resync from this node does not prove that the split brain is over, because the peer's
+        // `before-resync-target` handler may still refuse it.
+        let is_source = drbd.unsent_resync_kib().is_some();
         if is_victim && is_source {
-            self.error(
+            self.add_error(
                 Code::ResyncRunning,
                 &name,
                 "this node is the source of a resync, which its peer may yet refuse",
@@ -49,7 +50,7 @@ impl Planner<'_> {
             return;
         }
         if drbd.connected() && facts.split_brain.is_none() && !is_source {
-            self.warn(
+            self.add_warning(
                 Code::NothingToDo,
                 &name,
                 "the nodes are connected: there is no split brain any more",
@@ -58,7 +59,7 @@ impl Planner<'_> {
             return;
         }
         if facts.split_brain.is_none() && !is_source {
-            self.warn(
+            self.add_warning(
                 Code::SplitBrainSuspected,
                 &name,
                 "DRBD has not reported a split brain to this node since it booted",
@@ -80,7 +81,7 @@ impl Planner<'_> {
         let facts = self.facts;
         let deadlines = self.resource.deadlines.clone();
         let Some(keep) = keep else {
-            self.error(
+            self.add_error(
                 Code::NothingKept,
                 &name,
                 "this node's changes since the split would be lost",
@@ -89,7 +90,7 @@ impl Planner<'_> {
             return;
         };
         if !keep.is_absolute() || keep.starts_with(&self.resource.mount) {
-            self.error(
+            self.add_error(
                 Code::NothingKept,
                 keep.display().to_string(),
                 "not an absolute path outside the store",
@@ -102,13 +103,14 @@ impl Planner<'_> {
             self.add_step(Action::Unmount { target: rescue }, deadlines.unmount);
         }
         if facts.mount.store.is_some() {
-            self.check_store_holders();
+            self.check_store_has_no_other_users();
         }
         if facts.mount.store.is_some() || self.is_primary() {
-            self.stop_serving();
-            self.deactivate_after_stop();
-            // A rollback would make the victim active again, beside the survivor.
-            self.undo.clear();
+            self.add_stop_serving_steps();
+            self.add_deactivate_hook_after_stop();
+            // The plan has no rollback, because restarting the service here would make both nodes
+            // active again.
+            self.rollback_steps.clear();
         }
         let from = self
             .other_replica_nodes()
@@ -124,8 +126,8 @@ impl Planner<'_> {
             deadlines.sync,
         );
         self.add_step(Action::RecordReleased, QUICK_STEP_DEADLINE);
-        // Once the victim has connected and discarded its data, only the record that the survivor
-        // owns the store keeps the victim from starting alone.
+        // The ledger must name the survivor as the owner before this node discards its data.
+        // Afterwards nothing else would keep this node from starting without the survivor.
         if let [survivor] = self.other_replica_nodes()[..] {
             let node = survivor.to_owned();
             self.add_step(Action::RecordPeerOwns { node }, QUICK_STEP_DEADLINE);

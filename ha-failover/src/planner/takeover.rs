@@ -29,13 +29,13 @@ use crate::model::request::Takeover;
 use crate::placement::{StartFailed, listed};
 
 impl Planner<'_> {
-    pub(super) fn takeover(&mut self, takeover: &Takeover) {
+    pub(super) fn plan_takeover(&mut self, takeover: &Takeover) {
         if takeover.granted.is_some() {
-            self.serve_granted(takeover.requested);
+            self.plan_takeover_granted_by_arbiter(takeover.requested);
             return;
         }
         if takeover.by_quorum {
-            self.serve_by_quorum();
+            self.plan_takeover_by_quorum();
             return;
         }
         let name = self.resource_name();
@@ -44,17 +44,17 @@ impl Planner<'_> {
             && drbd.role == Role::Primary
             && self.writes_wait_for_lost_peer(drbd, takeover)
         {
-            self.resume_without_peer(drbd, takeover);
+            self.plan_resume_io_without_peer(drbd, takeover);
             return;
         }
-        self.check_startable_for_takeover();
-        let Some(drbd) = self.running_resource() else {
+        self.check_service_can_start_for_takeover();
+        let Some(drbd) = self.require_drbd_up() else {
             return;
         };
-        let resuming = self.has_interrupted("takeover");
+        let resuming = self.has_interrupted_operation("takeover");
         let disconnected_earlier = self.disconnected_by_earlier_takeover(drbd);
         if drbd.role == Role::Primary {
-            self.check_primary_is_recorded(drbd, &["takeover", "start", "handover"]);
+            self.check_primary_is_recorded_owner(drbd, &["takeover", "start", "handover"]);
             if facts.ledger.owner.as_deref() == Some(&facts.node) && !resuming {
                 let mut others = self.other_replica_nodes().into_iter();
                 let attested = |n: &&str| takeover.attest.is_some() && drbd.connected_to(n);
@@ -62,7 +62,7 @@ impl Planner<'_> {
                     self.refuse_until_io_is_suspended(peer);
                     return;
                 }
-                self.warn(
+                self.add_warning(
                     Code::NothingToDo,
                     &name,
                     "this node is already active",
@@ -83,9 +83,9 @@ impl Planner<'_> {
             .copies()
             .filter(|(node, _)| !lost_peers.iter().any(|g| g == node));
         let surviving_peers: Vec<_> = surviving_peers.map(|(node, _)| node.to_owned()).collect();
-        // If an earlier run has promoted this node, this run's rollback must reconnect what that
-        // run disconnected. A run that was killed while reconnecting may have succeeded, but
-        // reconnecting twice is harmless.
+        // An interrupted takeover that promoted this node may have disconnected the peers, so this
+        // run's rollback must reconnect them. If the interrupted run had already begun to reconnect
+        // them, doing so again is harmless.
         let promoted_earlier = resuming && drbd.role == Role::Primary && drbd.given_up();
         let mut disconnect_step = (disconnected_earlier || promoted_earlier).then_some(0);
         if drbd.role != Role::Primary {
@@ -123,15 +123,15 @@ impl Planner<'_> {
                 _ => Action::PromoteFenced { off },
             });
         }
-        // A promotion without quorum is as irreversible as a declaration: from then on, DRBD treats
-        // the other replicas as outdated.
+        // The rollback cannot revert `--declare-data-current` or a promotion without quorum: after
+        // either, DRBD treats the other replicas as outdated.
         if matches!(
             promote,
             Some(Action::DeclareDataCurrent { .. } | Action::PromoteWithoutQuorum { .. })
         ) {
             self.mark_irreversible(Irreversible::DeclaredCurrent);
         }
-        self.start_serving(promote, true, false);
+        self.add_start_serving_steps(promote, true, false);
         if let Some(from) = disconnect_step {
             // The rollback reconnects last: a returning peer must not connect to a Primary that is
             // about to step down.
@@ -140,8 +140,9 @@ impl Planner<'_> {
         if drbd.given_up() || disconnect_step.is_some() {
             self.add_followup_step(Action::Connect, self.resource.deadlines.drbd);
         }
-        // The last writes of the lost node may have reached only some of the surviving disks. This
-        // node sends the data that it serves to all of them now, in case it is lost as well.
+        // The failed node's last writes may have reached only some of the surviving disks. This
+        // node therefore resyncs the surviving peers now, so that they have the data that it serves
+        // if it fails too.
         for node in surviving_peers {
             if drbd.unconfirmed_by(&node).is_some() {
                 self.add_followup_step(Action::ResyncPeer { node }, self.resource.deadlines.sync);
@@ -151,14 +152,14 @@ impl Planner<'_> {
 
     /// Plans the rest of a takeover that an arbiter has granted. The agent has already made this
     /// node Primary, so only the store and the containers remain to be started.
-    fn serve_granted(&mut self, requested: bool) {
-        self.check_startable_for_takeover();
-        let Some(drbd) = self.running_resource() else {
+    fn plan_takeover_granted_by_arbiter(&mut self, requested: bool) {
+        self.check_service_can_start_for_takeover();
+        let Some(drbd) = self.require_drbd_up() else {
             return;
         };
         if drbd.role != Role::Primary {
             let name = self.resource_name();
-            self.error(
+            self.add_error(
                 Code::NotPrimary,
                 &name,
                 "an arbiter has made this node the owner, and it is not Primary",
@@ -166,33 +167,33 @@ impl Planner<'_> {
             );
             return;
         }
-        self.start_serving(None, true, requested);
+        self.add_start_serving_steps(None, true, requested);
     }
 
     /// Plans a takeover under the quorum engine. DRBD promotes only a node that has quorum, so the
     /// promotion itself is the evidence, and no node needs to be fenced.
-    fn serve_by_quorum(&mut self) {
-        self.check_startable_for_takeover();
-        let Some(drbd) = self.running_resource() else {
+    fn plan_takeover_by_quorum(&mut self) {
+        self.check_service_can_start_for_takeover();
+        let Some(drbd) = self.require_drbd_up() else {
             return;
         };
         let name = self.resource_name();
         if let Some(peer) = drbd.primary_peer() {
-            self.error(
+            self.add_error(
                 Code::PeerPrimary,
                 &name,
                 format!("{peer} is Primary and active"),
-                advice!("{} moves it", self.remedy_here(Run::Switch)),
+                advice!("{} moves it", self.remedy_on_this_node(Run::Switch)),
             );
         }
         if drbd.quorum.is_none() {
             let evidence = "its `quorum` is off, so a promotion would prove nothing";
             let remedy = "options { quorum majority; } in drbd.conf";
-            self.error(Code::QuorumOff, &name, evidence, remedy);
+            self.add_error(Code::QuorumOff, &name, evidence, remedy);
         } else if drbd.lacks_quorum() {
             let apart = drbd.peers.iter().filter(|(_, p)| !p.connected());
             let apart: Vec<_> = apart.map(|(name, _)| name).collect();
-            self.error(
+            self.add_error(
                 Code::NoQuorum,
                 &name,
                 format!("this node has no quorum without {}", listed(&apart)),
@@ -201,7 +202,7 @@ impl Planner<'_> {
         }
         // The promotion is repeated even if an interrupted run left this node Primary, because it
         // proves that the node has quorum now.
-        self.start_serving(Some(Action::PromoteQuorate), true, false);
+        self.add_start_serving_steps(Some(Action::PromoteQuorate), true, false);
     }
 
     /// Adds a step that runs once the service is up. Its failure is reported, and causes no
@@ -221,7 +222,7 @@ impl Planner<'_> {
         let mut others = self.other_replica_nodes().into_iter();
         let has_unnoticed_loss = others.any(|n| drbd.connected_to(n) && takeover.knows_off(n));
         let is_owner = self.facts.ledger.owner.as_deref() == Some(&self.facts.node);
-        let is_active = is_owner && !self.has_interrupted("takeover");
+        let is_active = is_owner && !self.has_interrupted_operation("takeover");
         (drbd.suspended_for_fencing && !drbd.connected())
             || (has_unnoticed_loss && (drbd.freezes() || !is_active))
     }
@@ -229,15 +230,18 @@ impl Planner<'_> {
     /// Plans the resumption of I/O on a Primary that has lost a peer. The kernel suspends its
     /// writes until the peer is confirmed off. If the kernel has not noticed the loss yet, the plan
     /// disconnects the peer instead of waiting.
-    fn resume_without_peer(&mut self, drbd: &Drbd, takeover: &Takeover) {
+    fn plan_resume_io_without_peer(&mut self, drbd: &Drbd, takeover: &Takeover) {
         let node = &self.facts.node;
         let name = self.resource_name();
-        self.check_primary_is_recorded(drbd, super::REQUESTS_EXPLAINING_PRIMARY.as_slice());
+        self.check_primary_is_recorded_owner(
+            drbd,
+            super::REQUESTS_EXCUSING_UNRECORDED_PRIMARY.as_slice(),
+        );
         let lost_peers = self.find_lost_peers(drbd, takeover);
         let peer = listed(&lost_peers);
         self.require_fence_evidence(takeover, &lost_peers);
         if !drbd.all_disks(Disk::UpToDate) {
-            self.error(
+            self.add_error(
                 Code::DiskNotUpToDate,
                 &name,
                 format!("the disk of {node} is not UpToDate: the suspended writes would fail"),
@@ -245,7 +249,7 @@ impl Planner<'_> {
             );
         }
         if drbd.suspended.is_some() && !drbd.waits_for_fencing_alone() {
-            self.error(
+            self.add_error(
                 Code::IoSuspended,
                 &name,
                 format!(
@@ -262,7 +266,7 @@ impl Planner<'_> {
         } else {
             format!("{} disks", surviving_peers + 1)
         };
-        self.warn(
+        self.add_warning(
             Code::WeakPromise,
             &name,
             format!("from then on every write is acknowledged on {alone}, until {peer} is back and has resynced"),
@@ -290,8 +294,8 @@ impl Planner<'_> {
         } else {
             // An interrupted operation has promoted this node, but has not brought the whole
             // service up.
-            self.check_startable_for_takeover();
-            self.start_serving(None, true, false);
+            self.check_service_can_start_for_takeover();
+            self.add_start_serving_steps(None, true, false);
         }
         if disconnects || self.disconnected_by_earlier_takeover(drbd) {
             self.add_followup_step(Action::Connect, self.resource.deadlines.drbd);
@@ -305,7 +309,7 @@ impl Planner<'_> {
         let open = facts
             .open
             .as_ref()
-            .filter(|_| self.has_interrupted("takeover"));
+            .filter(|_| self.has_interrupted_operation("takeover"));
         drbd.given_up()
             && open.is_some_and(|open| open.before.disconnected && open.boot_id == facts.boot_id)
     }
@@ -313,7 +317,7 @@ impl Planner<'_> {
     /// Checks that the store and the containers can start here. A problem of a single container is
     /// only a warning, because the others can still serve, unless the placement demands a rollback
     /// after a failed start.
-    fn check_startable_for_takeover(&mut self) {
+    fn check_service_can_start_for_takeover(&mut self) {
         let store_volume = self.resource.volume;
         for (number, volume) in self
             .facts
@@ -322,7 +326,7 @@ impl Planner<'_> {
             .iter()
             .filter(|(n, _)| **n != store_volume)
         {
-            self.warn(
+            self.add_warning(
                 Code::VolumeNotPlaced,
                 format!("volume {number} of {}", self.resource_name()),
                 "it is promoted with the store, but not mounted",
@@ -333,7 +337,7 @@ impl Planner<'_> {
             );
         }
         let first_new_finding = self.findings.len();
-        self.check_startable();
+        self.check_service_can_start();
         if self.resource.start_failed == Some(StartFailed::Undo) {
             return;
         }
@@ -348,8 +352,8 @@ impl Planner<'_> {
     /// No writes are suspended yet, so there are none to resume.
     fn refuse_until_io_is_suspended(&mut self, peer: &str) {
         let name = self.resource_name();
-        let within = self.detection_time_text();
-        self.error(
+        let within = self.dead_peer_detection_time_text();
+        self.add_error(
             Code::PeerConnected,
             &name,
             format!("this node is active, and DRBD still shows {peer} as connected"),
@@ -362,7 +366,7 @@ impl Planner<'_> {
 
     /// Returns " within N s", the time that DRBD needs to notice a dead peer, for use in a message.
     /// The text is empty if that time is unknown.
-    fn detection_time_text(&self) -> String {
+    fn dead_peer_detection_time_text(&self) -> String {
         let in_effect = self.facts.drbd.as_ref().and_then(|d| d.notices_within);
         let notices = in_effect.or(self.facts.conf.notices_within);
         notices.map_or_else(String::new, |time| {
@@ -382,7 +386,7 @@ impl Planner<'_> {
             if !drbd.connected_to(node) {
                 lost.push(node.to_owned());
             } else if takeover.were_apart.contains(node) {
-                self.error(
+                self.add_error(
                     Code::LinkCameBack,
                     &name,
                     format!("{node} was confirmed off while disconnected, but has reconnected"),
@@ -399,17 +403,18 @@ impl Planner<'_> {
                 alive.push(node);
             }
         }
-        let within = self.detection_time_text();
+        let within = self.dead_peer_detection_time_text();
         let role = |node: &str| drbd.peers.get(node).map_or(Role::Unknown, |p| p.role);
         let live_primary = alive.iter().find(|n| role(n) == Role::Primary);
-        // With all peers connected there is no node to take over from, unless this node became
-        // Primary before they returned.
+        // If all peers are alive and connected, there is no failed node to take over from, and the
+        // request is refused. The exception is a node that became Primary before its peers
+        // returned.
         let nobody_lost = lost.is_empty() && drbd.role != Role::Primary;
         let blocking_peer = live_primary.or_else(|| alive.first().filter(|_| nobody_lost));
         let Some(peer) = blocking_peer else {
             return lost;
         };
-        self.error(
+        self.add_error(
             Code::PeerConnected,
             &name,
             format!("DRBD still shows {peer} as connected and {}", role(peer)),
@@ -420,7 +425,7 @@ impl Planner<'_> {
             ),
         );
         if live_primary.is_some() {
-            self.error(
+            self.add_error(
                 Code::PeerPrimary,
                 &name,
                 format!("{peer} is Primary"),
@@ -436,13 +441,13 @@ impl Planner<'_> {
         let name = self.resource_name();
         for node in lost_peers {
             if let Some(text) = &takeover.attest {
-                self.warn(
+                self.add_warning(
                     Code::AttestedOnly,
                     node,
                     format!("only attested to be off: {text}"),
                     "a wrong attestation causes a split brain and data loss; prefer fencing",
                 );
-                self.add_evidence_need(node, format!("attested {text}"));
+                self.require_proof_node_is_off(node, format!("attested {text}"));
                 continue;
             }
             let from =
@@ -450,7 +455,7 @@ impl Planner<'_> {
                     (Some(own), _) => own.replace("{node}", node),
                     (None, Some(off)) => format!("`{off}`"),
                     (None, None) => {
-                        self.error(
+                        self.add_error(
                         Code::NoFenceMethod,
                         node,
                         "the placement has no fence device, so the node cannot be confirmed off",
@@ -461,13 +466,13 @@ impl Planner<'_> {
                     }
                 };
             match takeover.power.get(node) {
-                Some(Power::Unknown(why)) => self.warn(
+                Some(Power::Unknown(why)) => self.add_warning(
                     Code::PeerWasPowered,
                     node,
                     format!("the fence agent cannot tell its power state ({why})"),
                     "the takeover is aborted if the state is still unknown after fencing",
                 ),
-                Some(Power::On) => self.warn(
+                Some(Power::On) => self.add_warning(
                     Code::PeerWasPowered,
                     node,
                     "it is powered on: any writes that it acknowledged after the link failed \
@@ -480,12 +485,12 @@ impl Planner<'_> {
             if takeover.power.get(node) != Some(&Power::Off) {
                 self.mark_irreversible(Irreversible::PeerOff { node: node.clone() });
             }
-            self.add_evidence_need(node, format!("{from}, then read back"));
+            self.require_proof_node_is_off(node, format!("{from}, then read back"));
         }
     }
 
-    fn add_evidence_need(&mut self, node: &str, from: String) {
-        self.evidence.push(EvidenceNeed {
+    fn require_proof_node_is_off(&mut self, node: &str, from: String) {
+        self.fence_evidence_needs.push(EvidenceNeed {
             node: node.to_owned(),
             from,
             bystander: false,
@@ -513,7 +518,8 @@ impl Planner<'_> {
             "`failover takeover {name} --declare-data-current \"who: I accept losing what {peer} acknowledged since\"`"
         );
         let findings_before = self.findings.len();
-        // After a boot, DRBD calls the disk UpToDate only once the peer is fenced.
+        // A replica that is ahead of its peer need not be UpToDate yet: after a boot, DRBD gives
+        // its disk that state only once the peer is fenced.
         if !drbd.all_disks(Disk::UpToDate) && !facts.replica().is_ahead() {
             let states: Vec<_> = drbd
                 .volumes
@@ -554,22 +560,23 @@ impl Planner<'_> {
                 "the disk of {node} is not UpToDate: {}{detail}",
                 states.join(", ")
             );
-            self.error(Code::DiskNotUpToDate, &name, evidence, remedy);
+            self.add_error(Code::DiskNotUpToDate, &name, evidence, remedy);
         }
         if let Some(kib) = drbd.differed(&self.facts.ledger, &self.facts.node) {
-            self.warn(
+            self.add_warning(
                 Code::OutOfSync,
                 &name,
                 format!("{} differed from the replica on {peer} in an online verify", human::kib(kib)),
                 format!("{peer} is not resynced while this replica may be damaged; see `failover status {name}` afterwards"),
             );
         }
-        // StandAlone does not suggest a split brain on a node with a verdict of damage: that node
-        // drops the connection itself when it refuses a resync.
+        // A reported split brain refuses the takeover. So does a StandAlone connection, which
+        // suggests one, unless this node dropped the connection itself: in an interrupted takeover,
+        // or by refusing a resync from its possibly damaged replica.
         if facts.replica().standing == Standing::Diverged {
             self.report_split_brain();
         } else if drbd.given_up() && !disconnected_earlier && facts.damaged.is_none() {
-            self.error(
+            self.add_error(
                 Code::SplitBrainSuspected,
                 &name,
                 format!(
@@ -578,12 +585,12 @@ impl Planner<'_> {
                 ),
                 advice!(
                     "if it was only disconnected, run {} first, then retry; otherwise compare both nodes; to override: {accept}",
-                    self.remedy_here(Run::Up)
+                    self.remedy_on_this_node(Run::Up)
                 ),
             );
         }
-        // Without an attached disk, the replica's standing is meaningful only if a record already
-        // marks it as outdated.
+        // Without an attached disk, DRBD shows nothing about how current the data is. The check is
+        // then skipped, unless a record already marks the replica as outdated.
         if drbd.attached() || facts.outdated.is_some() {
             self.check_data_is_current(drbd, &peer, &accept);
         }
@@ -600,7 +607,11 @@ impl Planner<'_> {
     /// Refuses the request if `peer` has continued without this node, or may have: a record says
     /// so, the agent's record is unread, or the last resync is unconfirmed. Returns whether it
     /// refused. `otherwise` is the remedy for the case that the peer's disk is lost.
-    pub(super) fn refuse_if_left_behind(&mut self, peer: &str, otherwise: &str) -> bool {
+    pub(super) fn refuse_if_peer_may_have_continued(
+        &mut self,
+        peer: &str,
+        otherwise: &str,
+    ) -> bool {
         let evidence = match self.facts.replica().standing {
             Standing::Behind(Behind::Recorded(record)) => format!(
                 "{peer} continued without this node, and acknowledged writes that are missing \
@@ -617,7 +628,7 @@ impl Planner<'_> {
         };
         let remedy =
             format!("connect to {peer} if its disk can still be read; otherwise {otherwise}");
-        self.error(Code::DataMayBeStale, self.resource_name(), evidence, remedy);
+        self.add_error(Code::DataMayBeStale, self.resource_name(), evidence, remedy);
         true
     }
 
@@ -626,7 +637,7 @@ impl Planner<'_> {
         let node = &self.facts.node;
         let name = self.resource_name();
         let facts = self.facts;
-        if self.refuse_if_left_behind(peer, accept) {
+        if self.refuse_if_peer_may_have_continued(peer, accept) {
             return;
         }
         let replica = facts.replica();
@@ -644,8 +655,8 @@ impl Planner<'_> {
             ),
         };
         match replica.standing {
-            Standing::Ahead { epoch } => self.warn_of_lead(peer, epoch),
-            Standing::Current => self.warn(
+            Standing::Ahead { epoch } => self.warn_replica_is_ahead(peer, epoch),
+            Standing::Current => self.add_warning(
                 Code::DataSeenCurrent,
                 &name,
                 format!(
@@ -657,7 +668,7 @@ impl Planner<'_> {
                  policy, or its I/O was resumed with an attestation"
                 ),
             ),
-            Standing::Unknown(Doubt::Unfenced) => self.error(
+            Standing::Unknown(Doubt::Unfenced) => self.add_error(
                 Code::FreshnessNotProved,
                 &name,
                 format!(
@@ -671,10 +682,10 @@ impl Planner<'_> {
                  are disconnected"
                 ),
             ),
-            // The remaining standings with a proof are a stale disk and a split brain, which
-            // `check_local_data` has already reported.
+            // A replica that was current in this boot gets here only with a stale disk or a split
+            // brain. `check_local_data` has already reported both, so no finding is added.
             _ if replica.proof.is_some() => {}
-            _ => self.error(
+            _ => self.add_error(
                 Code::DataMayBeStale,
                 &name,
                 format!(
@@ -686,8 +697,8 @@ impl Planner<'_> {
     }
 
     /// States why a replica that is ahead may serve without asking `peer`.
-    pub(super) fn warn_of_lead(&mut self, peer: &str, epoch: u64) {
-        self.warn(
+    pub(super) fn warn_replica_is_ahead(&mut self, peer: &str, epoch: u64) {
+        self.add_warning(
             Code::DataSeenCurrent,
             self.resource_name(),
             format!(

@@ -119,7 +119,7 @@ impl Model {
                 node.attached = false;
                 node.calls.clear();
                 node.unnoticed.clear();
-                node.ledger.forget_current();
+                node.ledger.forget_data_was_current();
             }
             Action::Connect | Action::AwaitVictim => node.calls = others,
             Action::ConnectDiscarding => {
@@ -198,7 +198,7 @@ impl Model {
                     ownership::record_takeover_start(&mut node.ledger);
                 }
                 if matches!(action, Action::DeclareDataCurrent { .. }) {
-                    node.ledger.forget_current();
+                    node.ledger.forget_data_was_current();
                     node.disk = Disk::UpToDate;
                     // Explicitly discarded.
                     self.acknowledged = node.data.version;
@@ -381,7 +381,7 @@ impl Model {
         let boot_id = format!("boot-{}", node.boot);
         let canonical = self.resource.canonical();
         let old = node.data.owner.as_deref();
-        let claim = ownership::claim(&node.ledger, old, name, &boot_id, takeover);
+        let claim = ownership::decide_claim(&node.ledger, old, name, &boot_id, takeover);
         if claim.is_recorded && old.is_some_and(|o| o.placement == canonical) {
             return Ok(Done::already());
         }

@@ -600,9 +600,9 @@ const FAULTS: &[Fault] = &[
 fn random_histories_detect_every_seeded_planner_bug() {
     let mut missed = Vec::new();
     for fault in FAULTS {
-        seeded::plan_with(Some(*fault));
+        seeded::inject_planner_fault(Some(*fault));
         let found = histories(0..5000);
-        seeded::plan_with(None);
+        seeded::inject_planner_fault(None);
         match found {
             Err((seed, why)) => eprintln!("{fault:?}: history {seed}: {why}"),
             Ok(_) => missed.push(fault),

@@ -21,13 +21,15 @@ use super::checks::Affected;
 use crate::base::clock::wall_clock;
 use crate::base::runtime;
 
-/// The runtime directory with the links to each resource's verdict.
+/// The runtime directory with links to the files that record that a replica may be damaged.
 pub const DIR: &str = runtime_path!("damaged");
-/// The name of the verdict's file in the resource's state directory.
-pub(crate) const FILE: &str = "damaged";
-/// How long [`take_veto`] accepts the note of a veto. DRBD calls `fence-peer` right after it has
-/// dropped a connection, so an older note belongs to another disconnect.
-const VETO_NOTE_LIFETIME: Duration = Duration::from_secs(30);
+/// The name of the file, in a resource's state directory, that records that its replica may be
+/// damaged.
+pub(crate) const VERDICT_FILE: &str = "damaged";
+/// How long the file by which [`veto`] notes a refused resync stays valid for [`take_veto`]. DRBD
+/// calls `fence-peer` right after it has dropped a connection, so an older file belongs to another
+/// disconnect.
+const REFUSED_RESYNC_NOTE_LIFETIME: Duration = Duration::from_secs(30);
 
 /// The verdict that this node's replica may be damaged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +56,8 @@ pub enum DamageReason {
     VerifyUnfinished,
     /// The node has taken over with a replica that differed from the active one.
     TookOver,
-    /// Another release has recorded the verdict.
+    /// The reason is unknown: the verdict's file is unreadable, or another release of this program
+    /// wrote it.
     #[serde(other)]
     Unknown,
 }
@@ -68,8 +71,9 @@ impl Damage {
         }
     }
 
-    /// Reads the verdict, and returns `None` only if the file does not exist. A file that cannot be
-    /// read is a verdict too. Release 0.2.2 stored only the time, as text.
+    /// Reads the verdict of damage, and returns `None` only if its file does not exist. An
+    /// unreadable file still counts as a verdict, with an unknown reason. So does a file of release
+    /// 0.2.2, which holds only a timestamp.
     pub(crate) fn read(path: &Path) -> Option<Self> {
         let since = match bounded_read::read_to_string(path, Limit::STATE) {
             Err(e) if e.kind() == ErrorKind::NotFound => return None,
@@ -86,8 +90,8 @@ impl Damage {
         })
     }
 
-    /// Whether a scrub examines every block of the verdict: each block is unused, or has a
-    /// checksum.
+    /// Whether a Btrfs scrub can tell if the suspected blocks are damaged: each of them is unused,
+    /// or has a checksum.
     #[must_use]
     pub fn scrub_can_decide(&self) -> bool {
         self.blocks.as_ref().is_some_and(Affected::is_checksummed)
@@ -101,18 +105,19 @@ impl Damage {
 
 /// Returns the path of the file that exists once the usermode helper has refused, in this boot, a
 /// resync from this resource.
-pub(crate) fn refusal_marker(resource: &str) -> PathBuf {
+pub(crate) fn refused_resync_marker_path(resource: &str) -> PathBuf {
     runtime::resolve(DIR).join(format!(".refused-{resource}"))
 }
 
-/// Removes the verdict about `object`, whose replica is about to be overwritten.
+/// Removes the verdict of damage of `object` (a DRBD resource name or minor), because a resync is
+/// about to overwrite its replica.
 pub fn clear(dir: &Path, object: &str) {
     let _ = fs::canonicalize(dir.join(object)).and_then(fs::remove_file);
 }
 
-/// Returns the path of the note that a resync to `peer` was vetoed, or `None` if `object` has no
-/// verdict.
-fn veto_file(dir: &Path, object: &str, peer: Option<IpAddr>) -> Option<PathBuf> {
+/// Returns the path of the file that notes a refused resync to `peer`, or `None` if the replica of
+/// `object` (a DRBD resource name or minor) has no verdict of damage.
+fn refused_resync_note_path(dir: &Path, object: &str, peer: Option<IpAddr>) -> Option<PathBuf> {
     let verdict = fs::canonicalize(dir.join(object)).ok()?;
     let resource = verdict.parent()?.file_name()?.to_string_lossy();
     Some(dir.join(format!(
@@ -121,27 +126,30 @@ fn veto_file(dir: &Path, object: &str, peer: Option<IpAddr>) -> Option<PathBuf> 
     )))
 }
 
-/// Whether a resync from `object` must not start because it has a verdict. The veto is noted for
-/// [`take_veto`].
+/// Whether a resync from `object` (a DRBD resource name or minor) must be refused because its
+/// replica may be damaged. A refusal is noted in a file for [`take_veto`].
 #[must_use]
 pub fn veto(dir: &Path, object: &str, peer: Option<IpAddr>) -> bool {
-    // DRBD 8.4 no longer names its peer once it is StandAlone, so a second note is written without
-    // an address. If `fence-peer` finds no note, I/O stays suspended.
+    // The `fence-peer` handler looks the refusal up by the peer's address, and leaves I/O suspended
+    // if it finds none. DRBD 8.4 passes no address once it is StandAlone, so the refusal is noted
+    // both with and without the address.
     let notes = [peer, None]
         .into_iter()
-        .filter_map(|peer| veto_file(dir, object, peer));
+        .filter_map(|peer| refused_resync_note_path(dir, object, peer));
     notes.map(|file| drop(files::replace(&file, b""))).count() > 0
 }
 
-/// Whether a [`veto`] has just ended the connection, in which case the handshake has outdated the
-/// peer. Removes the note, so that it counts only once.
+/// Whether the connection has just ended because [`veto`] refused a resync. DRBD's handshake has
+/// then already outdated the peer. Removes the file that notes the refusal, so that it counts only
+/// once.
 #[must_use]
 pub fn take_veto(dir: &Path, object: &str, peer: Option<IpAddr>) -> bool {
-    veto_file(dir, object, peer).is_some_and(|file| {
+    refused_resync_note_path(dir, object, peer).is_some_and(|file| {
         let age = fs::metadata(&file)
             .and_then(|m| m.modified())
             .map(|at| at.elapsed());
-        fs::remove_file(&file).is_ok() && matches!(age, Ok(Ok(age)) if age < VETO_NOTE_LIFETIME)
+        fs::remove_file(&file).is_ok()
+            && matches!(age, Ok(Ok(age)) if age < REFUSED_RESYNC_NOTE_LIFETIME)
     })
 }
 
@@ -153,7 +161,7 @@ mod tests {
     #[test]
     fn damage_file_of_any_release_or_with_broken_json_still_counts_as_damage() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(FILE);
+        let path = dir.path().join(VERDICT_FILE);
         assert_eq!(Damage::read(&path), None);
         for (text, since, reason) in [
             (

@@ -29,10 +29,10 @@ use super::damage;
 use crate::base::clock::wall_clock;
 use crate::base::files::{read_json, write_json};
 use crate::base::runtime;
-pub(crate) use transitions::{Evidence, Guards, Lead, Suspicion, Transition};
+pub(crate) use transitions::{DamageSuspicion, Evidence, Guards, Lead, Transition};
 
-/// The runtime directory with the links to each resource's [`AHEAD_FILE`]. A link counts as a lead
-/// even while that file is missing.
+/// The runtime directory with the links to each resource's [`AHEAD_FILE`]. A link alone already
+/// marks the replica as having writes that its peer lacks, even while the file is missing.
 pub(crate) const AHEAD_DIR: &str = runtime_path!("ahead");
 const AHEAD_FILE: &str = "ahead.json";
 
@@ -41,30 +41,31 @@ const AHEAD_FILE: &str = "ahead.json";
 #[derive(Debug, Serialize, Deserialize)]
 struct AheadRecord {
     version: u32,
-    /// When it became known that the peer has written too.
+    /// When this node learned of a split brain, in which the peer also has writes of its own.
     diverged: Option<String>,
-    /// The replication address of the peer that has written too, if DRBD has named it.
+    /// The replication address of the other node in the split brain, if DRBD has named it.
     #[serde(default)]
     peer: Option<IpAddr>,
 }
 
-/// Locates the guard records of one resource, and their links.
+/// Locates the records by which a resource refuses a resync (its replica is ahead, or may be
+/// damaged), and the links through which DRBD's usermode helper finds them.
 pub(crate) struct GuardFiles {
     pub(crate) state_dir: PathBuf,
     /// The names by which DRBD refers to the resource.
     pub(crate) drbd_names: Vec<String>,
-    /// The replication address of the peer that DRBD's event is about.
+    /// The replication address of the peer for which DRBD has called the usermode helper.
     pub(crate) peer: Option<IpAddr>,
 }
 
 impl GuardFiles {
     /// Finds a resource's records through the links for `object`, a resource name or minor. Returns
     /// `None` if there is no link, which means that the resource has no record.
-    pub(crate) fn linked_from(object: &str) -> Option<Self> {
-        Self::linked_in(&[AHEAD_DIR, damage::DIR], object)
+    pub(crate) fn find_by_drbd_name(object: &str) -> Option<Self> {
+        Self::find_by_links_in(&[AHEAD_DIR, damage::DIR], object)
     }
 
-    fn linked_in(dirs: &[&str], object: &str) -> Option<Self> {
+    fn find_by_links_in(dirs: &[&str], object: &str) -> Option<Self> {
         let dirs = Vec::from_iter(dirs.iter().copied().map(runtime::resolve));
         let state_of = |link: &Path| Some(fs::read_link(link).ok()?.parent()?.to_owned());
         let state_dir = dirs.iter().find_map(|dir| state_of(&dir.join(object)))?;
@@ -104,8 +105,8 @@ impl GuardFiles {
         Ok(())
     }
 
-    /// Removes the record `file` and its links in `dir`. The file goes first: after a crash in
-    /// between, the helper could not find a file without a link in order to remove it.
+    /// Removes the record `file` and then its links in `dir`. In the opposite order, a crash could
+    /// leave a file without links, which the usermode helper could neither find nor remove.
     fn remove_record(&self, dir: &str, file: &str) -> io::Result<()> {
         match fs::remove_file(self.state_dir.join(file)) {
             Ok(()) => fs::File::open(&self.state_dir)?.sync_all()?,
@@ -119,27 +120,28 @@ impl GuardFiles {
         Ok(())
     }
 
-    /// Protects the lead until the next boot by creating only its links. This works even while the
-    /// state directory hangs.
-    pub(crate) fn link_lead(&self) -> io::Result<()> {
+    /// Marks the replica as ahead of its peer until the next boot, so that no resync overwrites it.
+    /// Only the runtime links are created, so this works even while the state directory hangs.
+    pub(crate) fn link_ahead_record(&self) -> io::Result<()> {
         self.create_links(AHEAD_DIR, AHEAD_FILE)
     }
 
     /// Creates the links to the records that exist, so that the usermode helper finds them after a
     /// boot.
     pub(crate) fn publish_links(&self) -> io::Result<()> {
-        let guards = self.read();
-        self.write(guards, guards)
+        let guards = self.read_records();
+        self.write_records(guards, guards)
     }
 
     /// Returns the time at which a split brain was recorded, if it has not been resolved.
-    pub(crate) fn diverged_at(&self) -> Option<String> {
+    pub(crate) fn split_brain_recorded_at(&self) -> Option<String> {
         let record: AheadRecord = read_json(&self.state_dir.join(AHEAD_FILE)).ok()??;
         record.diverged
     }
 
-    /// Whether a split brain is recorded with a node other than the peer of DRBD's event.
-    pub(crate) fn has_diverged_from_another(&self) -> bool {
+    /// Whether a split brain is recorded with a node other than `self.peer`, for which DRBD has
+    /// called the usermode helper.
+    pub(crate) fn has_split_brain_with_other_peer(&self) -> bool {
         let record = read_json::<AheadRecord>(&self.state_dir.join(AHEAD_FILE));
         let other = record.ok().flatten().and_then(|it| it.peer);
         other
@@ -147,7 +149,7 @@ impl GuardFiles {
             .is_some_and(|(other, peer)| other != peer)
     }
 
-    fn read(&self) -> Guards {
+    fn read_records(&self) -> Guards {
         let is_linked = self
             .link_paths(AHEAD_DIR)
             .iter()
@@ -157,44 +159,47 @@ impl GuardFiles {
             Ok(None) if !is_linked => Lead::None,
             _ => Lead::Ahead,
         };
-        // A verdict that cannot be looked up may exist.
-        let has_verdict = self.state_dir.join(damage::FILE).try_exists();
+        // If the lookup of the damage verdict's file fails, the file is assumed to exist, so that a
+        // possibly damaged replica does not become the source of a resync.
+        let has_verdict = self.state_dir.join(damage::VERDICT_FILE).try_exists();
         let damage = if !has_verdict.unwrap_or(true) {
-            Suspicion::None
-        } else if damage::refusal_marker(&self.resource_name()).exists() {
-            Suspicion::RefusedAsSource
+            DamageSuspicion::None
+        } else if damage::refused_resync_marker_path(&self.resource_name()).exists() {
+            DamageSuspicion::RefusedAsSource
         } else {
-            Suspicion::Recorded
+            DamageSuspicion::Recorded
         };
         Guards { lead, damage }
     }
 
-    /// Decides the transition for `evidence` and stores its result. The caller must obey the
-    /// returned decision even if storing it failed.
+    /// Updates the stored records of a lead and of damage with `evidence`, and returns whether a
+    /// resync is refused. The caller must obey a refusal even if the records could not be stored.
     pub(crate) fn apply(&self, evidence: Evidence) -> (Transition, io::Result<()>) {
-        let before = self.read();
+        let before = self.read_records();
         let transition = before.after(evidence);
-        let refusal = damage::refusal_marker(&self.resource_name());
+        let refusal = damage::refused_resync_marker_path(&self.resource_name());
         let mut marker_written = Ok(());
-        if transition.next.damage != Suspicion::RefusedAsSource {
+        if transition.next.damage != DamageSuspicion::RefusedAsSource {
             // The refusal marker may not exist, so an error is ignored.
             let _ = fs::remove_file(refusal);
-        } else if transition.refuses && evidence != Evidence::BecomesTarget {
+        } else if transition.refuses_resync && evidence != Evidence::BecomesTarget {
             marker_written = files::replace(&refusal, b"").map_err(io::Error::other);
         }
         (
             transition,
-            self.write(before, transition.next).and(marker_written),
+            self.write_records(before, transition.next)
+                .and(marker_written),
         )
     }
 
-    /// Updates the files and links from `before` to `after`. It never creates a verdict of damage,
-    /// which the caller that has the details writes.
-    fn write(&self, before: Guards, after: Guards) -> io::Result<()> {
+    /// Updates the files and links from the state `before` to the state `after`. It never creates
+    /// the file of a damage verdict: only the code that found the damage knows the reason and
+    /// blocks.
+    fn write_records(&self, before: Guards, after: Guards) -> io::Result<()> {
         match (before.damage, after.damage) {
-            (Suspicion::None, _) => {}
-            (_, Suspicion::None) => self.remove_record(damage::DIR, damage::FILE)?,
-            _ => self.create_links(damage::DIR, damage::FILE)?,
+            (DamageSuspicion::None, _) => {}
+            (_, DamageSuspicion::None) => self.remove_record(damage::DIR, damage::VERDICT_FILE)?,
+            _ => self.create_links(damage::DIR, damage::VERDICT_FILE)?,
         }
         let path = self.state_dir.join(AHEAD_FILE);
         match (before.lead, after.lead) {
@@ -229,9 +234,10 @@ mod tests {
             drbd_names: Vec::new(),
             peer: None,
         };
-        assert_eq!(files.read().damage, Suspicion::None);
+        assert_eq!(files.read_records().damage, DamageSuspicion::None);
         // A link to itself makes `stat` fail.
-        std::os::unix::fs::symlink(damage::FILE, dir.path().join(damage::FILE)).unwrap();
-        assert_eq!(files.read().damage, Suspicion::Recorded);
+        std::os::unix::fs::symlink(damage::VERDICT_FILE, dir.path().join(damage::VERDICT_FILE))
+            .unwrap();
+        assert_eq!(files.read_records().damage, DamageSuspicion::Recorded);
     }
 }

@@ -39,7 +39,7 @@ const DAMAGED_OWNER_FILE: &str = "owner.json.damaged";
 const LEDGER_FILE: &str = "ledger.json";
 /// The newest format of the ledger and the owner record that this release reads, and the format
 /// that it writes.
-const VERSION: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 /// Fields that this release does not know. They belong to a later release and are preserved.
 type UnknownFields = BTreeMap<String, Value>;
@@ -97,9 +97,9 @@ pub struct Ledger {
     /// first initialization is not finished.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub initializing: bool,
-    /// A takeover by the recorded owner may have begun a DRBD generation, and has not claimed the
-    /// store. Such a generation does not show that the replica is ahead, because nothing was served
-    /// in it.
+    /// This node, the recorded owner, began a takeover but has not claimed the store. The promotion
+    /// may have begun a new DRBD data generation. Nothing was served in that generation, so it must
+    /// not count as a sign that the replica is ahead.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) unclaimed_generation: bool,
     /// The store's file system id, once known.
@@ -109,16 +109,16 @@ pub struct Ledger {
     pub claimed_in: Option<String>,
     /// When this node's data was last known to be up to date.
     pub current: Option<Current>,
-    /// DRBD's count of received data at a time when this standby was not known to be current. DRBD
-    /// calls no handler if it connects without a resync, so only a higher count can show later that
-    /// the standby has become current.
+    /// DRBD's count of received data, read while this standby was not known to be current. A higher
+    /// count later shows that replicated writes arrive, and so that the standby is current. Nothing
+    /// else would show it, because DRBD calls no handler if it connects without a resync.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) received: Option<Received>,
     /// The record which shows that this replica lacks acknowledged writes. Cleared after a resync.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outdated: Option<String>,
-    /// How many KiB differed between two disks that both counted as UpToDate, when last seen,
-    /// unless resolved since.
+    /// How many KiB last differed between this replica and a peer's although both were UpToDate.
+    /// `None` once the replicas are in sync again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub differs_kib: Option<u64>,
     /// What is known about the attached disks, by volume, to find the metadata after a disk was
@@ -136,30 +136,30 @@ impl Ledger {
         self.handed_back = true;
         self.serving = false;
         self.owner = None;
-        self.forget_current();
+        self.forget_data_was_current();
         self.helper_before = None;
     }
 
     /// Drops all evidence that the local data was up to date.
-    pub(crate) fn forget_current(&mut self) {
+    pub(crate) fn forget_data_was_current(&mut self) {
         self.current = None;
         self.received = None;
     }
 
     /// Whether the local data was seen to be up to date during this boot.
-    pub(crate) fn was_current_in(&self, boot_id: &str) -> bool {
+    pub(crate) fn data_was_current_in_boot(&self, boot_id: &str) -> bool {
         let seen = self.current.as_ref();
         seen.is_some_and(|current| current.boot_id == boot_id && !boot_id.is_empty())
     }
 
     /// Returns the count of received sectors, if it was recorded during the boot `boot_id`.
-    pub(crate) fn received_in(&self, boot_id: &str) -> Option<&Received> {
+    pub(crate) fn received_count_in_boot(&self, boot_id: &str) -> Option<&Received> {
         let received = self.received.as_ref();
         received.filter(|it| it.boot_id == boot_id && !boot_id.is_empty())
     }
 }
 
-/// How much DRBD had received from all peers of a resource at some time.
+/// One reading of DRBD's counters of the data that a resource has received from all its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Received {
     /// The boot during which the count was read. DRBD restarts the count at each boot.
@@ -168,8 +168,8 @@ pub(crate) struct Received {
     /// Values that every resync changes: the generation UUIDs of all volumes, and their counts of
     /// bitmap writes.
     pub(crate) generations: Vec<u64>,
-    /// A command has seen replicated writes arrive on UpToDate disks since the count was read. That
-    /// stays true when the generations change.
+    /// A `failover` command has seen replicated writes arrive on UpToDate disks since `sectors` was
+    /// read. The flag preserves that proof when a later resync makes the counts incomparable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) writes_seen: bool,
 }
@@ -180,14 +180,16 @@ impl Received {
         self.boot_id == other.boot_id && self.generations == other.generations
     }
 
-    /// Whether replicated writes have arrived since `earlier`. DRBD also counts the data of a
-    /// resync, which proves nothing: its source may not have heard of the end, and written alone.
+    /// Whether replicated writes have arrived since `earlier`. A count that grew across a resync is
+    /// ignored: DRBD counts resync data too, and the source may have missed the end of the resync
+    /// and continued alone.
     pub(crate) fn has_writes_since(&self, earlier: &Self) -> bool {
         earlier.writes_seen || self.is_comparable_to(earlier) && self.sectors > earlier.sectors
     }
 }
 
-/// A backing device at the time when its internal metadata was at its end.
+/// The size and metadata layout of a backing device, recorded while DRBD's internal metadata was at
+/// the device's end. They locate the metadata after the device has been enlarged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Backing {
@@ -220,7 +222,7 @@ pub struct Current {
     pub boot_id: String,
     /// The time of the observation by this node's wall clock, for display.
     pub at: String,
-    /// DRBD's current generation UUID at that time.
+    /// DRBD's current generation UUID when the data was seen to be up to date.
     pub uuid: Option<u64>,
 }
 
@@ -267,11 +269,11 @@ pub struct OwnerRecord {
 }
 
 impl OwnerRecord {
-    /// Creates a record.
+    /// Creates the record that `owner` has claimed the store in `epoch` with this placement.
     #[must_use]
     pub fn new(owner: &str, epoch: u64, placement: serde_json::Value) -> Self {
         OwnerRecord {
-            version: VERSION,
+            version: FORMAT_VERSION,
             owner: owner.to_owned(),
             epoch,
             fsid: None,
@@ -285,13 +287,18 @@ impl OwnerRecord {
 
     /// Returns the containers among `defined` that this record's owner or an earlier owner ran, and
     /// that the placement of `resource` lacks.
-    pub(crate) fn lacking_in(&self, resource: &Resource, defined: &[String]) -> BTreeSet<String> {
+    pub(crate) fn containers_dropped_from_placement(
+        &self,
+        resource: &Resource,
+        defined: &[String],
+    ) -> BTreeSet<String> {
         #[derive(Deserialize)]
-        struct Placed {
+        struct PlacedContainer {
             name: String,
         }
-        let placed = Vec::<Placed>::deserialize(&self.placement["containers"]).unwrap_or_default();
-        let mut containers = self.omitted_by(resource, defined);
+        let placed =
+            Vec::<PlacedContainer>::deserialize(&self.placement["containers"]).unwrap_or_default();
+        let mut containers = self.containers_still_omitted(resource, defined);
         containers.extend(unplaced_containers(
             placed.iter().map(|it| &it.name),
             resource,
@@ -302,7 +309,11 @@ impl OwnerRecord {
 
     /// Returns the containers of [`OwnerRecord::omitted`] that are still `defined` in the store,
     /// and still missing from the placement of `resource`.
-    pub(crate) fn omitted_by(&self, resource: &Resource, defined: &[String]) -> BTreeSet<String> {
+    pub(crate) fn containers_still_omitted(
+        &self,
+        resource: &Resource,
+        defined: &[String],
+    ) -> BTreeSet<String> {
         unplaced_containers(self.omitted.iter(), resource, defined)
     }
 
@@ -313,12 +324,15 @@ impl OwnerRecord {
     /// [`ErrorKind::State`] when the record cannot be read or parsed, or a newer release wrote it
     /// in a format that this release does not know.
     pub fn read(mount: &Path) -> Result<Option<Self>> {
-        read_versioned(&mount.join(STORE_DIR).join(OWNER_FILE), VERSION.into())
+        read_versioned(
+            &mount.join(STORE_DIR).join(OWNER_FILE),
+            FORMAT_VERSION.into(),
+        )
     }
 
     /// Like [`OwnerRecord::read`], but `None` for a damaged record: it names no owner, and the next
     /// record replaces it.
-    pub(crate) fn read_usable(mount: &Path) -> Result<Option<Self>> {
+    pub(crate) fn read_unless_damaged(mount: &Path) -> Result<Option<Self>> {
         match Self::read(mount) {
             Err(e) if e.kind() == ErrorKind::Damaged => Ok(None),
             read => read,
@@ -352,7 +366,7 @@ impl OwnerRecord {
         files::own_dir(&dir).map_err(|e| Error::host(ErrorKind::State, e))?;
         let path = dir.join(OWNER_FILE);
         let mut record = self.clone();
-        record.version = VERSION;
+        record.version = FORMAT_VERSION;
         match OwnerRecord::read(mount) {
             Ok(None) => {}
             Ok(Some(old)) => {
@@ -440,12 +454,12 @@ impl StateDir {
     /// [`ErrorKind::State`] when the file exists but cannot be read or parsed, or a newer release
     /// wrote it in a format that this release does not know.
     pub fn ledger(&self) -> Result<Ledger> {
-        let read = read_versioned(&self.dir.join(LEDGER_FILE), VERSION.into())?;
+        let read = read_versioned(&self.dir.join(LEDGER_FILE), FORMAT_VERSION.into())?;
         Ok(read.unwrap_or_default())
     }
 
     /// Keeps a copy of a ledger that is about to be replaced by an empty one.
-    pub(crate) fn keep_wiped_ledger(&self, ledger: &Ledger) -> Result<()> {
+    pub(crate) fn back_up_ledger_before_wipe(&self, ledger: &Ledger) -> Result<()> {
         write_json(&self.dir.join(WIPED_LEDGER_FILE), ledger)
     }
 
@@ -456,7 +470,7 @@ impl StateDir {
     /// [`ErrorKind::State`].
     pub fn write_ledger(&self, ledger: &Ledger) -> Result<()> {
         let mut ledger = ledger.clone();
-        ledger.version = VERSION;
+        ledger.version = FORMAT_VERSION;
         write_json(&self.dir.join(LEDGER_FILE), &ledger)
     }
 }
@@ -515,7 +529,7 @@ mod tests {
         fs::write(record_dir.join(OWNER_FILE), "{\"version\": 1, \"own").unwrap();
         let read = OwnerRecord::read(dir.path()).unwrap_err();
         assert_eq!(read.kind(), ErrorKind::Damaged);
-        assert_eq!(OwnerRecord::read_usable(dir.path()).unwrap(), None);
+        assert_eq!(OwnerRecord::read_unless_damaged(dir.path()).unwrap(), None);
         record.write(dir.path()).unwrap();
         assert_eq!(OwnerRecord::read(dir.path()).unwrap(), Some(record));
         let aside = fs::read_to_string(record_dir.join(DAMAGED_OWNER_FILE)).unwrap();
@@ -523,7 +537,7 @@ mod tests {
         // A record with the largest epoch counts as damaged, because no claim could exceed it.
         let epoch_too_large = OwnerRecord::new("node1", u64::MAX, serde_json::json!({}));
         epoch_too_large.write(dir.path()).unwrap();
-        assert_eq!(OwnerRecord::read_usable(dir.path()).unwrap(), None);
+        assert_eq!(OwnerRecord::read_unless_damaged(dir.path()).unwrap(), None);
     }
 
     /// Reads and rewrites files that have both an earlier release's fields and a later release's

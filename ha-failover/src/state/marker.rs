@@ -29,7 +29,8 @@ use serde::{Deserialize, Serialize};
 use crate::base::clock::since_boot;
 use crate::placement::listed;
 
-/// The content of a marker.
+/// The content of the locked file by which a running takeover tells DRBD's `fence-peer` handler
+/// which nodes are off.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Marker {
@@ -41,7 +42,8 @@ pub struct Marker {
     /// no peer, as it does when the connection is StandAlone.
     #[serde(default)]
     pub only_peer: bool,
-    /// The epoch that the takeover ends: this node's ledger has it until the takeover is recorded.
+    /// The epoch in this node's ledger when the takeover began. The marker becomes invalid once the
+    /// takeover has recorded a new epoch there.
     pub epoch: u64,
     /// The path of this node's ledger, against which `epoch` is checked.
     pub ledger: PathBuf,
@@ -49,9 +51,9 @@ pub struct Marker {
     pub boot_id: String,
     /// When the marker expires, in milliseconds since boot, including suspension.
     pub until_ms: u64,
-    /// The process that holds the evidence.
+    /// The id of the process that runs the takeover and holds the evidence that the nodes are off.
     pub pid: u32,
-    /// The evidence, for display.
+    /// A description of the evidence that the nodes are off, for display.
     pub evidence: String,
 }
 
@@ -66,7 +68,7 @@ pub(crate) struct MarkerLock {
 
 impl Marker {
     /// Writes and locks the marker in `dir`.
-    pub(crate) fn set(&self, dir: &Path) -> io::Result<MarkerLock> {
+    pub(crate) fn write_and_lock(&self, dir: &Path) -> io::Result<MarkerLock> {
         files::make_dirs(dir, files::PRIVATE_DIR).map_err(io::Error::other)?;
         let path = dir.join(&self.resource);
         let new = dir.join(format!(".{}.new", self.resource));
@@ -96,7 +98,7 @@ impl Drop for MarkerLock {
 
 /// Removes the marker files that a killed process has left. The caller must hold the resource's
 /// lock, or it could remove the marker of a running takeover.
-pub(crate) fn clear(dir: &Path, resource: &str) -> io::Result<()> {
+pub(crate) fn remove_stale_markers(dir: &Path, resource: &str) -> io::Result<()> {
     remove_if_exists(&dir.join(resource))?;
     remove_if_exists(&dir.join(format!(".{resource}.new")))
 }
@@ -163,7 +165,8 @@ pub fn holds(dir: &Path, resource: &OsStr, peer: Option<IpAddr>) -> Result<Marke
     if now >= marker.until_ms {
         return Err("the marker has expired".into());
     }
-    // A killed process may keep its files open while one of its threads hangs in the kernel.
+    // The lock alone does not prove that the takeover is alive: a killed process keeps its files
+    // open while one of its threads hangs in the kernel. So the process's state is checked too.
     let stat = bounded_read::read_to_string(format!("/proc/{}/stat", marker.pid), Limit::KERNEL)
         .unwrap_or_default();
     let state = stat.rsplit_once(") ").map(|(_, rest)| rest);
@@ -183,14 +186,14 @@ pub fn holds(dir: &Path, resource: &OsStr, peer: Option<IpAddr>) -> Result<Marke
 /// Reads only the epoch from a ledger file. A missing ledger has epoch 0.
 fn read_ledger_epoch(ledger: &Path) -> Result<u64, String> {
     #[derive(Deserialize)]
-    struct Epoch {
+    struct LedgerEpoch {
         #[serde(default)]
         epoch: u64,
     }
     match bounded_read::read(ledger, Limit::STATE) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(0),
         Err(e) => Err(format!("{}: {e}", ledger.display())),
-        Ok(bytes) => serde_json::from_slice::<Epoch>(&bytes)
+        Ok(bytes) => serde_json::from_slice::<LedgerEpoch>(&bytes)
             .map(|l| l.epoch)
             .map_err(|e| format!("{}: {e}", ledger.display())),
     }
@@ -227,7 +230,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let set = marker(dir.path());
         assert_eq!(why(dir.path(), "r0", Some(PEER)), "no takeover is running");
-        let held = set.set(dir.path()).unwrap();
+        let held = set.write_and_lock(dir.path()).unwrap();
         assert_eq!(
             holds(dir.path(), OsStr::new("r0"), Some(PEER)).unwrap(),
             set
@@ -262,18 +265,18 @@ mod tests {
             (with(&|m| m.pid = zombie.id()), "has exited"),
         ];
         for (marker, says) in wrong {
-            let _held = marker.set(dir.path()).unwrap();
+            let _held = marker.write_and_lock(dir.path()).unwrap();
             let why = why(dir.path(), "r0", Some(PEER));
             assert!(why.contains(says), "{says}: {why}");
         }
         // A takeover with an operator's statement disconnects first, and DRBD 8.4 then has no address to name.
         let only = with(&|m| m.only_peer = true);
-        let held = only.set(dir.path()).unwrap();
+        let held = only.write_and_lock(dir.path()).unwrap();
         assert_eq!(holds(dir.path(), OsStr::new("r0"), None).unwrap(), only);
         let other = "10.0.254.9".parse().ok();
         assert!(why(dir.path(), "r0", other).contains("not 10.0.254.9"));
         drop(held);
-        let _held = right.set(dir.path()).unwrap();
+        let _held = right.write_and_lock(dir.path()).unwrap();
         assert!(why(dir.path(), "r0", None).contains("did not identify"));
         // A copy of the marker under another resource's name has no lock, and is not valid.
         fs::copy(dir.path().join("r0"), dir.path().join("r2")).unwrap();
@@ -328,11 +331,11 @@ mod tests {
         assert!(why(dir.path(), "r0", Some(PEER)).contains("has ended"));
         std::os::unix::fs::symlink(dir.path().join("r0"), dir.path().join("r3")).unwrap();
         assert!(why(dir.path(), "r3", Some(PEER)).contains("cannot be opened"));
-        clear(dir.path(), "r0").unwrap();
+        remove_stale_markers(dir.path(), "r0").unwrap();
         assert_eq!(why(dir.path(), "r0", Some(PEER)), "no takeover is running");
         // A new marker replaces a leftover file.
         fs::write(dir.path().join("r0"), "anything").unwrap();
-        let held = set.set(dir.path()).unwrap();
+        let held = set.write_and_lock(dir.path()).unwrap();
         assert!(holds(dir.path(), OsStr::new("r0"), Some(PEER)).is_ok());
         drop(held);
     }

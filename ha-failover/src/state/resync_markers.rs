@@ -29,7 +29,7 @@ pub(crate) enum Side {
     Source(Option<IpAddr>),
 }
 
-/// The file that stands for one unconfirmed resync.
+/// The file that marks a resync whose end the source has not yet confirmed to the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Marker {
     path: PathBuf,
@@ -40,17 +40,21 @@ pub(crate) struct Marker {
 
 /// Returns the names by which the kernel refers to a resource in handler calls. DRBD 8.4 uses the
 /// minors, and DRBD 9 the resource's name.
-pub(crate) fn objects(resource: &str, minors: impl Iterator<Item = u32>) -> Vec<String> {
+pub(crate) fn drbd_object_names(resource: &str, minors: impl Iterator<Item = u32>) -> Vec<String> {
     let minors = minors.map(|minor| format!("minor-{minor}"));
     minors.chain([resource.to_owned()]).collect()
 }
 
 impl Marker {
-    pub(crate) fn create_target(dir: &Path, object: &str) -> io::Result<()> {
+    pub(crate) fn create_for_resync_target(dir: &Path, object: &str) -> io::Result<()> {
         Self::create(dir, object, Side::Target)
     }
 
-    pub(crate) fn create_source(dir: &Path, object: &str, peer: Option<IpAddr>) -> io::Result<()> {
+    pub(crate) fn create_for_resync_source(
+        dir: &Path,
+        object: &str,
+        peer: Option<IpAddr>,
+    ) -> io::Result<()> {
         Self::create(dir, object, Side::Source(peer))
     }
 
@@ -86,11 +90,11 @@ impl Marker {
 
     pub(crate) fn list(dir: &Path, objects: &[String]) -> Vec<Self> {
         let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-        Self::among(&entries.map(|e| e.path()).collect::<Vec<_>>(), objects)
+        Self::parse_from_paths(&entries.map(|e| e.path()).collect::<Vec<_>>(), objects)
     }
 
     /// Returns the markers about `objects` among the files `paths`.
-    pub(crate) fn among<'a>(
+    pub(crate) fn parse_from_paths<'a>(
         paths: impl IntoIterator<Item = &'a PathBuf>,
         objects: &[String],
     ) -> Vec<Self> {
@@ -113,7 +117,7 @@ impl Marker {
     /// Returns the time since the resync ended, or `None` if the marker is gone. Call this only
     /// after the end: the first call by any process stores the present time as the marker's
     /// modification time.
-    pub(crate) fn since_end(&self) -> Option<Duration> {
+    pub(crate) fn time_since_resync_end(&self) -> Option<Duration> {
         let file = File::open(&self.path).ok()?;
         let ended = file.metadata().and_then(|data| data.modified()).ok()?;
         if ended == SystemTime::UNIX_EPOCH {
@@ -122,13 +126,14 @@ impl Marker {
                 .ok()
                 .map(|()| Duration::ZERO);
         }
-        // A clock that was set back must not prolong a wait.
+        // If the clock was set back to before the resync's end, the end counts as long ago, so that
+        // callers do not wait longer for the confirmation.
         Some(ended.elapsed().unwrap_or(Duration::MAX))
     }
 
     pub(crate) fn remove(&self) {
-        // Another process may have removed the marker. A marker that stays can only cause a
-        // refusal, so an error is ignored.
+        // An error is ignored: another process may have removed the marker already, and a marker
+        // that stays errs on the safe side, by refusing a takeover.
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -141,23 +146,26 @@ mod tests {
     #[test]
     fn a_late_answer_does_not_confirm_the_next_resync() {
         let dir = tempfile::tempdir().unwrap();
-        let list = || Marker::list(dir.path(), &objects("r0", [1].into_iter()));
-        Marker::create_target(dir.path(), "minor-10").unwrap();
-        Marker::create_target(dir.path(), "minor-1").unwrap();
+        let list = || Marker::list(dir.path(), &drbd_object_names("r0", [1].into_iter()));
+        Marker::create_for_resync_target(dir.path(), "minor-10").unwrap();
+        Marker::create_for_resync_target(dir.path(), "minor-1").unwrap();
         let [first] = list().try_into().unwrap();
-        Marker::create_target(dir.path(), "minor-1").unwrap();
+        Marker::create_for_resync_target(dir.path(), "minor-1").unwrap();
         first.remove();
         let [second] = list().try_into().unwrap();
         assert_ne!(first.nonce, second.nonce);
         assert_eq!(
-            (first.since_end(), second.since_end()),
+            (
+                first.time_since_resync_end(),
+                second.time_since_resync_end()
+            ),
             (None, Some(Duration::ZERO))
         );
 
         let peer = "fd00::2".parse().ok();
-        Marker::create_source(dir.path(), "minor-1", peer).unwrap();
+        Marker::create_for_resync_source(dir.path(), "minor-1", peer).unwrap();
         assert!(list().contains(&second));
         assert!(list().iter().any(|m| m.side == Side::Source(peer)));
-        assert!(Marker::create_target(dir.path(), "../r0").is_err());
+        assert!(Marker::create_for_resync_target(dir.path(), "../r0").is_err());
     }
 }

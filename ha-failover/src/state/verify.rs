@@ -24,11 +24,12 @@ use std::path::Path;
 
 use node_ops::files;
 
-/// The runtime directory in which the handler records the differences.
+/// The runtime directory in which DRBD's `out-of-sync` handler records that an online verify has
+/// found differences.
 pub const DIR: &str = runtime_path!("differs");
 
 /// The file name of a record for which DRBD named no peer. Such a record may concern any peer.
-const ANY_PEER: &str = "any";
+const UNKNOWN_PEER_FILE_NAME: &str = "any";
 
 /// Records that this node's replica of a resource and that of `peer` differ.
 ///
@@ -57,7 +58,7 @@ pub fn settled(dir: &Path, resource: &str, peer: Option<IpAddr>) {
 }
 
 /// Whether a verify may have found a difference to the node with one of these addresses.
-pub(crate) fn may_have_found(dir: &Path, resource: &str, addresses: &[IpAddr]) -> bool {
+pub(crate) fn may_have_found_difference(dir: &Path, resource: &str, addresses: &[IpAddr]) -> bool {
     match fs::read_dir(dir.join(resource)) {
         Ok(mut entries) => entries.any(|entry| {
             let peer_address = entry.map(|w| w.file_name().to_string_lossy().parse());
@@ -68,7 +69,10 @@ pub(crate) fn may_have_found(dir: &Path, resource: &str, addresses: &[IpAddr]) -
 }
 
 fn record_file_name(peer: Option<IpAddr>) -> String {
-    peer.map_or_else(|| ANY_PEER.to_owned(), |address| address.to_string())
+    peer.map_or_else(
+        || UNKNOWN_PEER_FILE_NAME.to_owned(),
+        |address| address.to_string(),
+    )
 }
 
 #[cfg(test)]
@@ -80,11 +84,11 @@ mod tests {
     fn verify_finding_counts_for_a_peer_unless_it_names_another_peer() {
         let dir = tempfile::tempdir().unwrap();
         let [one, other] = ["10.0.254.1", "fd00::2"].map(|a| a.parse::<IpAddr>().unwrap());
-        let may_differ_from = |address| may_have_found(dir.path(), "r0", &[address]);
+        let may_differ_from = |address| may_have_found_difference(dir.path(), "r0", &[address]);
         assert!(!may_differ_from(one) && !may_differ_from(other));
         found(dir.path(), "r0", Some(other), "then").unwrap();
         assert!(!may_differ_from(one) && may_differ_from(other));
-        assert!(!may_have_found(dir.path(), "r1", &[other]));
+        assert!(!may_have_found_difference(dir.path(), "r1", &[other]));
         settled(dir.path(), "r0", Some(one));
         assert!(may_differ_from(other));
         settled(dir.path(), "r0", Some(other));
@@ -93,6 +97,6 @@ mod tests {
         assert!(may_differ_from(one) && may_differ_from(other));
         // An unreadable record does not prove that there is no difference.
         fs::write(dir.path().join("r2"), "").unwrap();
-        assert!(may_have_found(dir.path(), "r2", &[one]));
+        assert!(may_have_found_difference(dir.path(), "r2", &[one]));
     }
 }

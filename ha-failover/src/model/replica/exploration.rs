@@ -20,13 +20,14 @@ use drbd::Generations;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rules {
     Current,
-    /// No standing `Ahead`, no record of a lead, and every clean scrub lifts a verdict of damage.
+    /// The rules of release 0.2.2: a node neither knows nor records that it is ahead of its peer,
+    /// and every clean scrub lifts a verdict of damage.
     Release022,
 }
 
 /// The kind of the single block that can go bad: a scrub can judge it only if it has a checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Block {
+enum BadBlockKind {
     Checksummed,
     WithoutChecksum,
 }
@@ -38,7 +39,7 @@ struct Node {
     /// The node is Primary, and its I/O is suspended until its peer is fenced.
     is_suspended: bool,
     /// The node has stopped trying to connect (StandAlone).
-    stands_alone: bool,
+    is_standalone: bool,
     /// The node lost power as Primary, and has not been resynced since.
     has_crashed: bool,
     disk: Disk,
@@ -46,7 +47,7 @@ struct Node {
     peer_is_outdated: bool,
     generations: Generations,
     /// The node has acknowledged writes that the peer lacks.
-    has_own_writes: bool,
+    has_unreplicated_writes: bool,
     has_bad_block: bool,
     is_owner: bool,
     was_current: bool,
@@ -76,11 +77,11 @@ struct World {
     /// An operator has taken over with `--declare-data-current`.
     has_declared_takeover: bool,
     /// The block that has gone bad, if any.
-    bad_block: Option<Block>,
+    bad_block: Option<BadBlockKind>,
     /// A verify has marked the bad block as out of sync, so the next resync copies it.
-    bad_block_is_marked: bool,
+    bad_block_is_marked_out_of_sync: bool,
     /// An operator has agreed to lose the good version of the bad block.
-    good_block_is_given_up: bool,
+    loss_of_good_block_is_accepted: bool,
 }
 
 /// An event in the model. A `usize` is the index of the node on which it happens.
@@ -90,7 +91,7 @@ enum Step {
     PowerLoss(usize),
     LinkLoss,
     /// A block goes bad on this node, and a verify finds the difference.
-    FindBadBlock(usize, Block),
+    FindBadBlock(usize, BadBlockKind),
     Boot(usize),
     Connect,
     TargetFinishes,
@@ -120,8 +121,8 @@ impl Step {
             all.extend([
                 Step::Write(n),
                 Step::PowerLoss(n),
-                Step::FindBadBlock(n, Block::Checksummed),
-                Step::FindBadBlock(n, Block::WithoutChecksum),
+                Step::FindBadBlock(n, BadBlockKind::Checksummed),
+                Step::FindBadBlock(n, BadBlockKind::WithoutChecksum),
                 Step::Boot(n),
                 Step::Stop(n),
                 Step::Start(n),
@@ -136,9 +137,9 @@ impl Step {
         all
     }
 
-    /// Whether the step happens by itself or is a remedy that the program prints, and gives up no
-    /// data.
-    fn is_remedy(self) -> bool {
+    /// Whether the step may be part of a recovery: it happens by itself or is a command that the
+    /// program recommends, and it gives up no data.
+    fn is_recovery_step(self) -> bool {
         use Step as S;
         !matches!(
             self,
@@ -161,7 +162,8 @@ enum Violation {
     ServesStaleData,
     /// A resync has copied the bad block over its good version without an operator's consent.
     GoodBlockOverwritten,
-    /// With both nodes available, the remedies do not reach a running service.
+    /// No sequence of recovery steps gets the service running again, even with both nodes
+    /// available.
     NoService,
     /// The node that served alone last cannot start while its peer stays off.
     SurvivorCannotStart,
@@ -173,12 +175,12 @@ impl World {
             is_on: true,
             is_primary: is_active,
             is_suspended: false,
-            stands_alone: false,
+            is_standalone: false,
             has_crashed: false,
             disk: Disk::UpToDate,
             peer_is_outdated: false,
             generations: Generations::IN_SYNC,
-            has_own_writes: false,
+            has_unreplicated_writes: false,
             has_bad_block: false,
             is_owner: is_active,
             was_current: true,
@@ -192,8 +194,8 @@ impl World {
             has_lost_writes: false,
             has_declared_takeover: false,
             bad_block: None,
-            bad_block_is_marked: false,
-            good_block_is_given_up: false,
+            bad_block_is_marked_out_of_sync: false,
+            loss_of_good_block_is_accepted: false,
         }
     }
 
@@ -208,36 +210,37 @@ impl World {
         let observed = StandingInputs {
             disk: node.disk,
             epoch: 0,
-            outdated_by: None,
-            record_unseen: false,
+            outdated_by_record: None,
+            etcd_record_unread: false,
             resync_unconfirmed: node.resync_unconfirmed,
             split_brain: node.split_brain || node.guards.lead == Lead::Diverged,
             served_alone: may_lead && node.is_owner && node.generations.has_own_generation(),
-            refused_as_source: may_lead && node.has_refused_as_source(),
+            refused_as_source: may_lead && node.has_refused_to_be_sync_source(),
             was_current: node.was_current,
             peer_waits_for_fencing: true,
         };
         observed.standing()
     }
 
-    /// Applies a transition of the guards, and returns whether it refuses a resync.
-    fn apply_guards(&mut self, n: usize, evidence: Evidence, rules: Rules) -> bool {
+    /// Updates node `n`'s records of a lead and of damage with `evidence`, and returns whether the
+    /// node refuses the resync that is about to start.
+    fn update_resync_guards(&mut self, n: usize, evidence: Evidence, rules: Rules) -> bool {
         if rules == Rules::Release022 && evidence == Evidence::UnreplicatedWrites {
             return false;
         }
         let transition = self.nodes[n].guards.after(evidence);
         self.nodes[n].guards = transition.next;
-        transition.refuses
+        transition.refuses_resync
     }
 
     fn violation(&self) -> Option<Violation> {
         let [one, other] = &self.nodes;
-        let is_stale = |n: usize| self.serves(n) && self.nodes[1 - n].has_own_writes;
+        let is_stale = |n: usize| self.serves(n) && self.nodes[1 - n].has_unreplicated_writes;
         if self.has_lost_writes {
             Some(Violation::WriteOverwritten)
         } else if !self.has_declared_takeover && (0..2).any(is_stale) {
             Some(Violation::ServesStaleData)
-        } else if one.has_bad_block && other.has_bad_block && !self.good_block_is_given_up {
+        } else if one.has_bad_block && other.has_bad_block && !self.loss_of_good_block_is_accepted {
             Some(Violation::GoodBlockOverwritten)
         } else {
             None
@@ -248,19 +251,19 @@ impl World {
     fn lone_survivor(&self) -> Option<usize> {
         (0..2).find(|&n| {
             let (node, peer) = (&self.nodes[n], &self.nodes[1 - n]);
-            !self.has_declared_takeover && !peer.is_on && node.has_own_writes
+            !self.has_declared_takeover && !peer.is_on && node.has_unreplicated_writes
         })
     }
 }
 
-/// The graph of all reachable worlds.
+/// The graph of all states ("worlds") that the modelled cluster can reach.
 struct Exploration {
     rules: Rules,
     /// Each world, with the index of the world and the step from which it was first reached.
     worlds: Vec<(World, Option<(usize, Step)>)>,
-    /// For each world, the indices of the worlds from which a single remedy leads to it, with that
-    /// remedy.
-    remedied_from: Vec<Vec<(usize, Step)>>,
+    /// For each world, the recovery steps that lead to it, each with the index of the world in
+    /// which the step starts.
+    recovery_steps_into: Vec<Vec<(usize, Step)>>,
 }
 
 impl Exploration {
@@ -268,22 +271,22 @@ impl Exploration {
         let mut exploration = Exploration {
             rules,
             worlds: vec![(World::healthy(), None)],
-            remedied_from: vec![Vec::new()],
+            recovery_steps_into: vec![Vec::new()],
         };
         let mut index_of = HashMap::from([(World::healthy(), 0)]);
         let (steps, mut from) = (Step::all(), 0);
         while let Some(&(world, _)) = exploration.worlds.get(from) {
             for &step in steps.iter().filter(|_| world.violation().is_none()) {
-                let Some(next) = world.after(step, rules) else {
+                let Some(next) = world.after_step(step, rules) else {
                     continue;
                 };
                 let to = *index_of.entry(next).or_insert_with(|| {
                     exploration.worlds.push((next, Some((from, step))));
-                    exploration.remedied_from.push(Vec::new());
+                    exploration.recovery_steps_into.push(Vec::new());
                     exploration.worlds.len() - 1
                 });
-                if step.is_remedy() {
-                    exploration.remedied_from[to].push((from, step));
+                if step.is_recovery_step() {
+                    exploration.recovery_steps_into[to].push((from, step));
                 }
             }
             from += 1;
@@ -291,8 +294,9 @@ impl Exploration {
         exploration
     }
 
-    /// Returns, for each world, whether the `allowed` remedies lead from it to a goal.
-    fn reaches(
+    /// Returns, for each world, whether the `allowed` recovery steps lead from it to a world for
+    /// which `is_goal` holds.
+    fn worlds_that_can_reach(
         &self,
         is_goal: impl Fn(&World) -> bool,
         allowed: impl Fn(Step) -> bool,
@@ -300,7 +304,7 @@ impl Exploration {
         let mut reaches = Vec::from_iter(self.worlds.iter().map(|(world, _)| is_goal(world)));
         let mut queue = VecDeque::from_iter((0..reaches.len()).filter(|&at| reaches[at]));
         while let Some(to) = queue.pop_front() {
-            for &(from, step) in &self.remedied_from[to] {
+            for &(from, step) in &self.recovery_steps_into[to] {
                 if allowed(step) && !std::mem::replace(&mut reaches[from], true) {
                     queue.push_back(from);
                 }
@@ -311,9 +315,11 @@ impl Exploration {
 
     /// Returns each kind of violation that occurs, with its shortest history.
     fn violations(&self) -> Vec<(Violation, Vec<Step>)> {
-        let recovers = self.reaches(|world| (0..2).any(|n| world.serves(n)), |_| true);
-        let starts_alone =
-            [0, 1].map(|n| self.reaches(|world| world.serves(n), |step| step != Step::Boot(1 - n)));
+        let recovers =
+            self.worlds_that_can_reach(|world| (0..2).any(|n| world.serves(n)), |_| true);
+        let starts_alone = [0, 1].map(|n| {
+            self.worlds_that_can_reach(|world| world.serves(n), |step| step != Step::Boot(1 - n))
+        });
         let mut kinds = BTreeSet::new();
         let found = self
             .worlds
@@ -326,12 +332,12 @@ impl Exploration {
                     .or(is_stranded.then_some(Violation::SurvivorCannotStart))?;
                 kinds
                     .insert(violation)
-                    .then(|| (violation, self.history(at)))
+                    .then(|| (violation, self.steps_leading_to(at)))
             });
         found.collect()
     }
 
-    fn history(&self, mut at: usize) -> Vec<Step> {
+    fn steps_leading_to(&self, mut at: usize) -> Vec<Step> {
         let mut steps = Vec::new();
         while let Some((from, step)) = self.worlds[at].1 {
             steps.insert(0, step);
@@ -342,7 +348,7 @@ impl Exploration {
 
     /// Whether the step is possible in at least one reachable world.
     fn allows_step(&self, wanted: Step) -> bool {
-        (self.worlds.iter()).any(|(world, _)| world.after(wanted, self.rules).is_some())
+        (self.worlds.iter()).any(|(world, _)| world.after_step(wanted, self.rules).is_some())
     }
 }
 
@@ -368,7 +374,7 @@ fn exploration_finds_data_loss_and_stranded_nodes_with_the_rules_of_0_2_2() {
     let has = |kind, wanted: fn(&Step) -> bool| history(kind).iter().any(wanted);
     assert!(has(Violation::GoodBlockOverwritten, |step| matches!(
         step,
-        Step::FindBadBlock(_, Block::WithoutChecksum)
+        Step::FindBadBlock(_, BadBlockKind::WithoutChecksum)
     )));
     assert!(has(Violation::NoService, |step| matches!(
         step,

@@ -269,7 +269,7 @@ impl Node {
             let known = self.watch(limit.left(), |drbd| {
                 let drbd = drbd?;
                 // This node is the source before the victim's handler has decided, so only progress shows its consent.
-                let unsent = drbd.unsent_kib();
+                let unsent = drbd.unsent_resync_kib();
                 most_unsent = unsent.map(|now| now.max(most_unsent.unwrap_or(now)));
                 let is_accepted = drbd.settled() && (unsent.is_none() || unsent < most_unsent);
                 (is_accepted || drbd.given_up()).then_some(is_accepted)

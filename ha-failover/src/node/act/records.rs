@@ -44,7 +44,7 @@ impl Node {
 
     pub(super) fn record_wiped(&self) -> Performed {
         let ledger = self.state.ledger().map_err(|e| error(&e))?;
-        self.change("kept", || self.state.keep_wiped_ledger(&ledger))?
+        self.change("kept", || self.state.back_up_ledger_before_wipe(&ledger))?
             .map_err(|e| error(&e))?;
         self.forget_disks()?;
         self.update_guards(Evidence::Replaced)?;
@@ -81,10 +81,11 @@ impl Node {
         self.ensure_mounted()?;
         self.tidy(|| self.forget_unconfirmed())?;
         let mount = &self.resource.mount;
-        let old = OwnerRecord::read_usable(mount).map_err(|e| error(&e))?;
+        let old = OwnerRecord::read_unless_damaged(mount).map_err(|e| error(&e))?;
         let mut ledger = self.state.ledger().map_err(|e| error(&e))?;
         let canonical = self.resource.canonical();
-        let claim = ownership::claim(&ledger, old.as_ref(), &self.name, &self.boot_id, takeover);
+        let claim =
+            ownership::decide_claim(&ledger, old.as_ref(), &self.name, &self.boot_id, takeover);
         let epoch = claim.epoch;
         if claim.is_recorded && old.as_ref().is_some_and(|o| o.placement == canonical) {
             return Ok(Done::already().with_epoch(epoch));
@@ -110,8 +111,10 @@ impl Node {
         let defined = self.defined().unwrap_or_default();
         record.omitted = match old {
             // What this node's own placement has lost was removed on purpose.
-            Some(old) if old.owner == self.name => old.omitted_by(&self.resource, &defined),
-            Some(old) => old.lacking_in(&self.resource, &defined),
+            Some(old) if old.owner == self.name => {
+                old.containers_still_omitted(&self.resource, &defined)
+            }
+            Some(old) => old.containers_dropped_from_placement(&self.resource, &defined),
             None => BTreeSet::new(),
         };
         record
@@ -121,7 +124,7 @@ impl Node {
     pub(super) fn record_placement(&self) -> Performed {
         self.ensure_mounted()?;
         let mount = &self.resource.mount;
-        let old = OwnerRecord::read_usable(mount).map_err(|e| error(&e))?;
+        let old = OwnerRecord::read_unless_damaged(mount).map_err(|e| error(&e))?;
         let ledger = self.state.ledger().map_err(|e| error(&e))?;
         let Some(old) = old.filter(|o| o.owner == self.name && ledger.serving) else {
             return Err(failed(format!(

@@ -104,7 +104,7 @@ impl Node {
         self.forget_resync()?;
         // An unreadable ledger does not prevent this, and is not overwritten.
         if self.state.ledger().is_ok() {
-            self.record(Ledger::forget_current)?;
+            self.record(Ledger::forget_data_was_current)?;
             self.tidy(|| self.forget_unconfirmed())?;
         }
         if let Some(drbd) = &before {

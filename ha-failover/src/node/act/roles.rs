@@ -113,7 +113,7 @@ impl Node {
     ) -> Performed {
         let proved = || {
             let mut off = off.iter();
-            off.try_for_each(|node| FenceEvidence::check(evidence, node))
+            off.try_for_each(|node| FenceEvidence::check_peer_is_off(evidence, node))
         };
         proved()?;
         let seen = self.observed()?;
@@ -132,7 +132,7 @@ impl Node {
             })?;
         }
         if matches!(action, Action::DeclareDataCurrent { .. }) {
-            self.forget_current()?;
+            self.forget_data_was_current()?;
             // A refused resync has outdated the disk, and has taken the generations that it had in common with the peer.
             let has_refused = seen.all_disks(Disk::Outdated) && self.diverged().is_some();
             if has_refused && seen.given_up() && self.family()?.core == Core::V84 {
@@ -176,7 +176,7 @@ impl Node {
     /// For data that is declared current: DRBD calls it UpToDate from then on, even if the takeover
     /// is rolled back. The next takeover must not consider it current because of an earlier state
     /// in this boot.
-    pub(in crate::node) fn forget_current(&self) -> Performed {
+    pub(in crate::node) fn forget_data_was_current(&self) -> Performed {
         for word in self.handler_reports(CURRENT_DIR) {
             match self.tidy(|| fs::remove_file(&word))? {
                 Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
@@ -185,7 +185,7 @@ impl Node {
                 _ => {}
             }
         }
-        self.record(Ledger::forget_current)
+        self.record(Ledger::forget_data_was_current)
     }
 
     /// Resumes writes that the kernel suspended because nodes were lost. The evidence must be about
@@ -198,7 +198,7 @@ impl Node {
     ) -> Performed {
         let seen = self.observed()?;
         for node in off.iter().map(String::as_str).chain(seen.apart()) {
-            FenceEvidence::check(evidence, node)?;
+            FenceEvidence::check_peer_is_off(evidence, node)?;
         }
         if seen.suspended.is_none() {
             return Ok(Done::already());
@@ -262,7 +262,7 @@ impl Node {
                 _ => return Err(failure(&e)),
             },
         };
-        self.forget_current()?;
+        self.forget_data_was_current()?;
         outcome(
             self.run("promoted", &forced, deadline)?,
             &forced.to_string(),
@@ -371,7 +371,7 @@ impl Node {
 
     pub(super) fn demote(&self, deadline: Duration) -> Performed {
         // From now on, a peer that connects could overwrite this replica.
-        self.link_lead()?;
+        self.link_ahead_record()?;
         // If this fails, the helper tries again before a resync.
         let _ = self.conclude_abandoned_segment();
         let resource = self.resource_name()?;

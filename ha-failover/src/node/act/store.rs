@@ -194,7 +194,8 @@ impl Node {
             return Err(failed(format!("{point}: mounted read-only"))
                 .remedy("check the kernel log for I/O errors"));
         }
-        let record = OwnerRecord::read_usable(&self.resource.mount).map_err(|e| error(&e))?;
+        let record =
+            OwnerRecord::read_unless_damaged(&self.resource.mount).map_err(|e| error(&e))?;
         let known = ledger
             .fsid
             .as_ref()

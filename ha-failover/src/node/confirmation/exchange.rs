@@ -18,7 +18,7 @@ use crate::model::facts::{Disk, Role};
 use crate::node::armed::bind_shared;
 use crate::node::drbd::{facts, role};
 use crate::node::timed_call::OPERATION_DUMP_TIMEOUT;
-use crate::state::resync_markers::{DIR, Marker, Side, objects};
+use crate::state::resync_markers::{DIR, Marker, Side, drbd_object_names};
 
 /// The shortest and the longest time between two rounds.
 const PAUSE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
@@ -95,7 +95,7 @@ impl Exchange {
         let state = drbd.snapshot(OPERATION_DUMP_TIMEOUT)?;
         let found = state.resources.iter().find_map(|resource| {
             let name = resource.name.to_string();
-            let objects = objects(&name, resource.devices.iter().map(|d| d.minor.0));
+            let objects = drbd_object_names(&name, resource.devices.iter().map(|d| d.minor.0));
             objects
                 .iter()
                 .any(|o| o == object)

@@ -8,9 +8,9 @@ use crate::planner::{Planner, QUICK_STEP_DEADLINE};
 impl Planner<'_> {
     /// Checks that the kernel module calls the right usermode helper, for requests that configure
     /// DRBD. Plans to replace a wrong helper where that is safe, and refuses the request otherwise.
-    pub(in crate::planner) fn check_module(&mut self) {
+    pub(in crate::planner) fn check_module_usermode_helper(&mut self) {
         let module = &self.facts.module;
-        self.check_helper_installed();
+        self.check_usermode_helper_installed();
         if !module.loaded {
             return;
         }
@@ -49,7 +49,9 @@ impl Planner<'_> {
                         others.join(", ")
                     ),
                 };
-                // Under the agent, only `drbd-helper` may answer `fence-peer`.
+                // If `failover-agent` decides through etcd, only `drbd-helper` may answer
+                // `fence-peer`. An operator who keeps another usermode helper must therefore also
+                // set that handler.
                 let handler = if self.resource.has_record() {
                     ", and make drbd-helper the fence-peer handler in drbd.conf"
                 } else {
@@ -59,7 +61,7 @@ impl Planner<'_> {
                     "first run `printf %s {wanted} > /sys/module/drbd/parameters/usermode_helper`{others}, then this command again; if {helper} must stay, name it in the placement as local.usermode_helper{handler}"
                 )
             };
-            self.error(
+            self.add_error(
                 Code::ModuleHelperDiffers,
                 "module drbd",
                 format!(
@@ -71,7 +73,7 @@ impl Planner<'_> {
     }
 
     /// Plans to replace a usermode helper that no longer exists, as after the program was moved.
-    pub(in crate::planner) fn replace_missing_helper(&mut self) {
+    pub(in crate::planner) fn replace_missing_usermode_helper(&mut self) {
         if self.is_kernel_helper_missing() && !self.is_wanted_helper_missing() {
             let helper = self.facts.module.wanted_helper.clone();
             self.add_step(Action::SetHelper { helper }, QUICK_STEP_DEADLINE);
@@ -89,7 +91,7 @@ impl Planner<'_> {
             .copies()
             .all(|(_, peer)| peer.all_disks(Disk::Outdated));
         if has_policy && !are_peers_outdated && self.is_kernel_helper_missing() {
-            self.check_helper_installed();
+            self.check_usermode_helper_installed();
         }
     }
 
@@ -116,10 +118,10 @@ impl Planner<'_> {
         module.helper.clone().filter(|h| wanted != h.as_str())
     }
 
-    pub(in crate::planner) fn check_helper_installed(&mut self) {
+    pub(in crate::planner) fn check_usermode_helper_installed(&mut self) {
         let module = &self.facts.module;
         if self.is_wanted_helper_missing() {
-            self.error(
+            self.add_error(
                 Code::ProgramMissing,
                 module.wanted_helper.display().to_string(),
                 "DRBD's usermode helper is missing or not executable",

@@ -10,20 +10,20 @@ use crate::planner::Planner;
 impl<'a> Planner<'a> {
     /// Returns the kernel's state of the resource, or adds an error and returns `None` if the
     /// resource is down. Suspended I/O adds an error too, but the state is still returned.
-    pub(in crate::planner) fn running_resource(&mut self) -> Option<&'a Drbd> {
+    pub(in crate::planner) fn require_drbd_up(&mut self) -> Option<&'a Drbd> {
         let name = self.resource_name();
         let has_blank_disk = self
             .facts
             .disks
             .values()
             .any(|disk| matches!(disk, BackingDisk::Blank));
-        let bring_up = self.remedy_here(if has_blank_disk {
+        let bring_up = self.remedy_on_this_node(if has_blank_disk {
             Run::Prepare
         } else {
             Run::Up
         });
         if !self.facts.module.loaded {
-            self.error(
+            self.add_error(
                 Code::ModuleNotLoaded,
                 "module drbd",
                 "the DRBD module is not loaded",
@@ -50,7 +50,7 @@ impl<'a> Planner<'a> {
                     } else {
                         "resolve that first, then resume I/O".to_owned()
                     };
-                    self.error(
+                    self.add_error(
                         Code::IoSuspended,
                         &name,
                         format!("its I/O is suspended ({by}): writes would hang"),
@@ -61,7 +61,7 @@ impl<'a> Planner<'a> {
             }
             None => {
                 if self.facts.conf.problem.is_none() {
-                    self.error(
+                    self.add_error(
                         Code::ResourceDown,
                         &name,
                         "not configured in the kernel",
@@ -94,7 +94,7 @@ impl<'a> Planner<'a> {
             if let Some(damage) = self.facts.damage().filter(|_| given_up) {
                 self.findings.push(damage);
             } else if given_up {
-                self.error(
+                self.add_error(
                     Code::SplitBrainSuspected,
                     &name,
                     format!(
@@ -103,11 +103,11 @@ impl<'a> Planner<'a> {
                     ),
                     advice!(
                         "compare `failover status` on both nodes; if nothing diverged, run {}",
-                        self.remedy_here(Run::Up)
+                        self.remedy_on_this_node(Run::Up)
                     ),
                 );
             } else {
-                self.error(
+                self.add_error(
                     Code::NotConnected,
                     &name,
                     format!("no connection to {peer}"),
@@ -121,7 +121,7 @@ impl<'a> Planner<'a> {
         let name = self.resource_name();
         let peer = self.peer_names_text();
         let when = self.facts.split_brain.clone().unwrap_or_default();
-        self.error(
+        self.add_error(
             Code::SplitBrain,
             &name,
             format!("split brain: both nodes have written independently, and DRBD has closed the connection ({when})"),
@@ -134,7 +134,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Refuses the request unless all local disks are UpToDate.
-    pub(in crate::planner) fn check_local_disks(&mut self, drbd: &Drbd) {
+    pub(in crate::planner) fn check_local_disks_up_to_date(&mut self, drbd: &Drbd) {
         let node = &self.facts.node;
         let name = self.resource_name();
         if drbd.all_disks(Disk::UpToDate) {
@@ -156,7 +156,7 @@ impl<'a> Planner<'a> {
         } else {
             "connect to an UpToDate peer and let it resync"
         };
-        self.error(
+        self.add_error(
             Code::DiskNotUpToDate,
             name,
             format!("the disk of {node} is not UpToDate: {}", states.join(", ")),
@@ -169,13 +169,13 @@ impl<'a> Planner<'a> {
     pub(in crate::planner) fn report_out_of_sync(&mut self, kib: u64, peer: &str) {
         let size = human::kib(kib);
         let name = self.resource_name();
-        // While a node is active, the difference refuses a planned change. Otherwise it is only a
-        // warning, so that it does not keep the service down.
+        // While a node is active, differing replicas are an error that refuses the request. With no
+        // active node they are only a warning, so that the service can still be started.
         let has_primary = |drbd: &Drbd| drbd.role == Role::Primary || drbd.primary_peer().is_some();
         let add_finding = if self.facts.drbd.as_ref().is_some_and(has_primary) {
-            Self::error
+            Self::add_error
         } else {
-            Self::warn
+            Self::add_warning
         };
         add_finding(
             self,
@@ -195,28 +195,28 @@ impl<'a> Planner<'a> {
     /// Checks that a connected node has the newest data. A running resync from this node to a peer
     /// is only a warning.
     pub(in crate::planner) fn check_local_data_newest(&mut self, drbd: &Drbd) {
-        self.check_local_disks(drbd);
+        self.check_local_disks_up_to_date(drbd);
         let name = self.resource_name();
         for (peer, copy) in drbd.copies().filter(|(_, c)| c.connected()) {
             if let Some(kib) = drbd.differs_from(peer) {
                 self.report_out_of_sync(kib, peer);
             }
             if copy.busy() {
-                self.error(
+                self.add_error(
                     Code::ResyncRunning,
                     &name,
                     format!("a resync with {peer} is starting or paused"),
                     "run the command again in a moment",
                 );
             } else if !copy.has_all() {
-                self.warn(
+                self.add_warning(
                     Code::PeerDiskNotUpToDate,
                     &name,
                     format!(
                         "the disk of {peer} is resyncing; there is no redundancy until it \
                      finishes"
                     ),
-                    advice!("{} waits for it", self.remedy_here(Run::WaitSync)),
+                    advice!("{} waits for it", self.remedy_on_this_node(Run::WaitSync)),
                 );
             }
         }
@@ -224,13 +224,13 @@ impl<'a> Planner<'a> {
 
     /// Refuses the request unless this node and `peer` have identical, complete data.
     pub(in crate::planner) fn check_in_sync_with(&mut self, drbd: &Drbd, peer: &str) {
-        self.check_local_disks(drbd);
+        self.check_local_disks_up_to_date(drbd);
         self.check_peer_replica(drbd, peer);
     }
 
     /// Refuses the request unless all replicas are identical and complete.
     pub(in crate::planner) fn check_all_in_sync(&mut self, drbd: &Drbd) {
-        self.check_local_disks(drbd);
+        self.check_local_disks_up_to_date(drbd);
         for peer in self.other_replica_nodes() {
             self.check_peer_replica(drbd, peer);
         }
@@ -255,7 +255,7 @@ impl<'a> Planner<'a> {
                     _ => format!("volume {n} {}", v.disk),
                 })
                 .collect();
-            self.error(
+            self.add_error(
                 Code::PeerDiskNotUpToDate,
                 &name,
                 format!("the disk of {peer} is not UpToDate: {}", states.join(", ")),
@@ -263,7 +263,7 @@ impl<'a> Planner<'a> {
             );
         }
         if copy.busy() {
-            self.error(
+            self.add_error(
                 Code::ResyncRunning,
                 &name,
                 "a resync is starting or paused",

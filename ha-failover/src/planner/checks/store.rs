@@ -8,20 +8,20 @@ use crate::planner::Planner;
 
 impl Planner<'_> {
     /// Checks whether the store could be mounted and the containers started here.
-    pub(in crate::planner) fn check_startable(&mut self) {
-        self.check_startable_without(|container| container.kept_stopped);
+    pub(in crate::planner) fn check_service_can_start(&mut self) {
+        self.check_service_can_start_ignoring(|container| container.kept_stopped);
     }
 
     /// Checks whether the store could be mounted and the containers started here, ignoring the
     /// configuration and bridges of the containers for which `stays_stopped` holds.
-    pub(in crate::planner) fn check_startable_without(
+    pub(in crate::planner) fn check_service_can_start_ignoring(
         &mut self,
         stays_stopped: fn(&ContainerFacts) -> bool,
     ) {
         let mount = &self.facts.mount;
         self.check_mount_point();
         for place in &mount.elsewhere {
-            self.error(
+            self.add_error(
                 Code::StoreMountedElsewhere,
                 place.display().to_string(),
                 format!("the device of {} is mounted here too", self.resource_name()),
@@ -46,7 +46,7 @@ impl Planner<'_> {
                 .as_ref()
                 .filter(|_| !stays_stopped(container))
             {
-                self.error(
+                self.add_error(
                     Code::ContainerConfig,
                     &subject,
                     problem,
@@ -58,7 +58,7 @@ impl Planner<'_> {
                     .push(readiness::missing_container(self.resource, name));
             }
             if container.autostart {
-                self.warn(
+                self.add_warning(
                     Code::ContainerAutostart,
                     &subject,
                     "lxc.start.auto is on: lxc-autostart would start it at boot",
@@ -73,7 +73,7 @@ impl Planner<'_> {
     /// every mount of a Btrfs needs (`btrfs_free_stale_devices`, seen with Linux 6.1).
     fn warn_of_suspended_stores(&mut self) {
         for other in &self.facts.held {
-            self.warn(
+            self.add_warning(
                 Code::OtherStoreHeld,
                 other,
                 "its I/O is suspended: a mount on this node may block until it resumes",
@@ -93,7 +93,7 @@ impl Planner<'_> {
     ) {
         let point = self.resource.mount.display().to_string();
         if store.fs_type != "btrfs" {
-            self.error(
+            self.add_error(
                 Code::NotBtrfs,
                 &point,
                 format!(
@@ -105,7 +105,7 @@ impl Planner<'_> {
             );
         }
         if store.read_only {
-            self.error(
+            self.add_error(
                 Code::StoreReadOnly,
                 &point,
                 "mounted read-only, perhaps after I/O errors",
@@ -113,7 +113,7 @@ impl Planner<'_> {
             );
         }
         if !store.device_errors.is_empty() {
-            self.warn(
+            self.add_warning(
                 Code::StoreErrors,
                 &point,
                 format!(
@@ -124,7 +124,7 @@ impl Planner<'_> {
             );
         }
         if store.free == Some(0) {
-            self.warn(
+            self.add_warning(
                 Code::StoreFull,
                 &point,
                 "the store is full",
@@ -134,7 +134,7 @@ impl Planner<'_> {
         if let (Some(known), Some(now)) = (&self.facts.ledger.fsid, &store.fsid)
             && known != now
         {
-            self.error(
+            self.add_error(
                 Code::StoreIdDiffers,
                 &point,
                 format!("the file system is {now}, but the ledger records {known}"),
@@ -151,25 +151,25 @@ impl Planner<'_> {
             self.warn_of_suspended_stores();
         }
         if let Some(source) = &mount.occupied_by {
-            self.error(
+            self.add_error(
                 Code::MountPointOccupied,
                 point,
                 format!("{source} is mounted there"),
                 "unmount it",
             );
         } else if mount.store.is_none() && !mount.point_exists {
-            self.error(
+            self.add_error(
                 Code::MountPointMissing,
                 // These may be a peer's facts, and its symbolic links may differ from the local ones.
                 self.resource.written_mount.display().to_string(),
                 "the mount point is not a directory",
                 advice!(
                     "run {} or create the directory",
-                    self.remedy_here(Run::Prepare)
+                    self.remedy_on_this_node(Run::Prepare)
                 ),
             );
         } else if mount.store.is_none() && mount.point_has_entries {
-            self.error(
+            self.add_error(
                 Code::MountPointNotEmpty,
                 point,
                 "the mount point has entries that the mount would hide",
@@ -180,10 +180,10 @@ impl Planner<'_> {
 
     /// Refuses the request if anything besides the placed containers uses the store, because the
     /// unmount or the demotion would then fail.
-    pub(in crate::planner) fn check_store_holders(&mut self) {
+    pub(in crate::planner) fn check_store_has_no_other_users(&mut self) {
         self.findings.extend(self.facts.unplaced(self.resource));
         for holder in &self.facts.mount.holders {
-            self.error(
+            self.add_error(
                 Code::MountHeld,
                 self.resource.mount.display().to_string(),
                 format!("held by {holder}"),
@@ -191,7 +191,7 @@ impl Planner<'_> {
             );
         }
         for place in &self.facts.mount.elsewhere {
-            self.error(
+            self.add_error(
                 Code::StoreMountedElsewhere,
                 place.display().to_string(),
                 "the store is mounted here too and would keep the device busy",

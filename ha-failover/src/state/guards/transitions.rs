@@ -22,24 +22,25 @@ pub(crate) enum Lead {
 
 /// The record that this replica may be bad in blocks that its peer has intact.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Suspicion {
+pub(crate) enum DamageSuspicion {
     #[default]
     None,
     /// The verdict of damage is recorded.
     Recorded,
-    /// The verdict is recorded, and because of it this node has refused a resync in this boot. The
-    /// handshake before that refusal has outdated the peer.
+    /// The verdict of damage is recorded, and because of it this node has refused, in this boot, to
+    /// be the source of a resync. DRBD's handshake had already outdated the peer by then.
     RefusedAsSource,
 }
 
-/// The state of both records of one replica.
+/// The two records that can make a node refuse a resync: that its replica is ahead of the peer's,
+/// and that it may be damaged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Guards {
     pub(crate) lead: Lead,
-    pub(crate) damage: Suspicion,
+    pub(crate) damage: DamageSuspicion,
 }
 
-/// An observation or decision that may change the records.
+/// An observation or decision that may change whether a replica is recorded as ahead or damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Evidence {
     /// DRBD's metadata has a generation and writes that the disconnected peer lacks.
@@ -48,8 +49,8 @@ pub(crate) enum Evidence {
     SplitBrain,
     /// DRBD is about to resync the peer from this replica.
     BecomesSource,
-    /// DRBD is about to resync a peer from this replica, but not the peer from which this replica
-    /// has diverged. The lead over that other peer must remain.
+    /// This replica is in a split brain with one peer, and DRBD is about to resync a different peer
+    /// from it. The record of the split brain must remain.
     BecomesSourceOfThird,
     /// DRBD is about to overwrite this replica.
     BecomesTarget,
@@ -64,20 +65,21 @@ pub(crate) enum Evidence {
     Replaced,
 }
 
-/// The result of a transition.
+/// The effect of an event: the replica's new records, and whether a resync is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Transition {
     pub(crate) next: Guards,
     /// The resync that DRBD has announced must not start.
-    pub(crate) refuses: bool,
+    pub(crate) refuses_resync: bool,
 }
 
 impl Guards {
-    /// Returns the records after `evidence`, and whether the announced resync is refused.
+    /// Returns the records of a lead and of damage after `evidence`, and whether the resync that
+    /// DRBD is about to start is refused.
     pub(crate) fn after(self, evidence: Evidence) -> Transition {
+        use DamageSuspicion as S;
         use Evidence as E;
-        use Suspicion as S;
-        let (lead, damage, refuses) = match (evidence, self.lead, self.damage) {
+        let (lead, damage, refuses_resync) = match (evidence, self.lead, self.damage) {
             (E::UnreplicatedWrites, Lead::None, damage) => (Lead::Ahead, damage, false),
             (E::SplitBrain, Lead::Ahead, damage) => (Lead::Diverged, damage, false),
             (E::UnreplicatedWrites | E::SplitBrain, lead, damage) => (lead, damage, false),
@@ -97,7 +99,7 @@ impl Guards {
         };
         Transition {
             next: Guards { lead, damage },
-            refuses,
+            refuses_resync,
         }
     }
 }

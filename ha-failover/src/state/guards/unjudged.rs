@@ -14,39 +14,43 @@ use crate::base::runtime;
 use crate::state::damage::{self, Damage, DamageReason};
 use crate::state::lock::Working;
 
-/// The runtime directory with the links of the resources whose verify segment is not judged yet.
-const UNJUDGED_DIR: &str = runtime_path!("unjudged");
+/// The runtime directory with links for each resource in which an online verify has begun a segment
+/// (a range of blocks), and has not yet judged the differences in it.
+const UNJUDGED_VERIFY_DIR: &str = runtime_path!("unjudged");
 
 impl GuardFiles {
-    /// Marks the resource as having a verify segment whose findings are not judged yet.
-    pub(crate) fn begin_segment(&self) -> io::Result<()> {
-        self.create_links(UNJUDGED_DIR, damage::FILE)
+    /// Marks that an online verify has begun a segment whose differences are not judged yet, so
+    /// that the usermode helper can record a verdict of damage if the verifying process dies.
+    pub(crate) fn mark_verify_segment_unjudged(&self) -> io::Result<()> {
+        self.create_links(UNJUDGED_VERIFY_DIR, damage::VERDICT_FILE)
     }
 
     /// Removes the mark of an unjudged verify segment.
-    pub(crate) fn end_segment(&self) {
-        for link in self.link_paths(UNJUDGED_DIR) {
+    pub(crate) fn clear_unjudged_verify_mark(&self) {
+        for link in self.link_paths(UNJUDGED_VERIFY_DIR) {
             // The link may not exist, so an error is ignored.
             let _ = fs::remove_file(link);
         }
     }
 
-    /// Returns the guard files of `object` if the process of a verify has ended within a segment.
-    pub(crate) fn of_abandoned_segment(object: &str) -> Option<Self> {
-        let files = Self::linked_in(&[UNJUDGED_DIR], object)?;
+    /// Returns the guard files of `object` (a DRBD resource name or minor) if the process that ran
+    /// an online verify has ended without judging the segment that it had begun.
+    pub(crate) fn find_for_abandoned_verify(object: &str) -> Option<Self> {
+        let files = Self::find_by_links_in(&[UNJUDGED_VERIFY_DIR], object)?;
         let running_check = Working::on(&runtime::resolve("checks").join(files.resource_name()));
         running_check.is_none().then_some(files)
     }
 
-    /// Records the verdict for an abandoned segment that has found differences.
-    pub(crate) fn record_segment_verdict(&self) -> io::Result<()> {
-        let path = self.state_dir.join(damage::FILE);
+    /// Records that the replica may be damaged, because an online verify has found differences and
+    /// its process has ended before judging them.
+    pub(crate) fn record_damage_from_abandoned_verify(&self) -> io::Result<()> {
+        let path = self.state_dir.join(damage::VERDICT_FILE);
         if !path.exists() {
             let verdict = Damage::new(DamageReason::VerifyUnfinished, None);
             write_json(&path, &verdict).map_err(io::Error::other)?;
         }
         self.publish_links()?;
-        self.end_segment();
+        self.clear_unjudged_verify_mark();
         Ok(())
     }
 }

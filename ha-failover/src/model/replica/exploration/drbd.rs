@@ -2,17 +2,17 @@
 
 use super::{Evidence, Link, Node, Rules, World};
 use crate::model::facts::Disk;
-use crate::state::guards::Suspicion;
+use crate::state::guards::DamageSuspicion;
 
 /// A node's generation UUIDs: the current UUID, the bitmap UUID, and two history UUIDs. The value 0
 /// means that there is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Generations([u8; 4]);
 
-const CURRENT: usize = 0;
-const BITMAP: usize = 1;
-/// The UUID of a new generation. It is above every number that [`World::renumbered`] assigns, so it
-/// differs from all existing UUIDs.
+const CURRENT_UUID_INDEX: usize = 0;
+const BITMAP_UUID_INDEX: usize = 1;
+/// The UUID of a new generation. It is above every number that [`World::with_renumbered_uuids`]
+/// assigns, so it differs from all existing UUIDs.
 const FRESH_UUID: u8 = 100;
 
 impl Generations {
@@ -21,29 +21,29 @@ impl Generations {
 
     /// Whether the node has begun a generation that its peer lacks.
     pub(super) fn has_own_generation(self) -> bool {
-        self.0[BITMAP] != 0
+        self.0[BITMAP_UUID_INDEX] != 0
     }
 
     /// Replaces the bitmap UUID, and moves the former one into the history.
-    fn set_bitmap(&mut self, uuid: u8) {
+    fn set_bitmap_uuid(&mut self, uuid: u8) {
         let [current, bitmap, newer, _] = self.0;
         if bitmap != 0 {
             self.0 = [current, 0, bitmap, newer];
         }
-        self.0[BITMAP] = uuid;
+        self.0[BITMAP_UUID_INDEX] = uuid;
     }
 
     /// Begins a generation, unless the peer already lacks the current one.
-    pub(super) fn begin_unless_ahead(&mut self) {
+    pub(super) fn begin_generation_unless_ahead(&mut self) {
         if !self.has_own_generation() {
-            self.begin();
+            self.begin_generation();
         }
     }
 
     /// Begins a new generation, as `drbdsetup new-current-uuid` does.
-    pub(super) fn begin(&mut self) {
-        self.set_bitmap(self.0[CURRENT]);
-        self.0[CURRENT] = FRESH_UUID;
+    pub(super) fn begin_generation(&mut self) {
+        self.set_bitmap_uuid(self.0[CURRENT_UUID_INDEX]);
+        self.0[CURRENT_UUID_INDEX] = FRESH_UUID;
     }
 }
 
@@ -56,14 +56,14 @@ pub(super) enum Comparison {
 }
 
 impl Node {
-    pub(super) fn has_refused_as_source(&self) -> bool {
-        self.guards.damage == Suspicion::RefusedAsSource
+    pub(super) fn has_refused_to_be_sync_source(&self) -> bool {
+        self.guards.damage == DamageSuspicion::RefusedAsSource
     }
 }
 
 impl World {
     /// Numbers the UUIDs in the order of their appearance, which keeps the set of worlds finite.
-    pub(super) fn renumbered(mut self) -> Self {
+    pub(super) fn with_renumbered_uuids(mut self) -> Self {
         let mut seen = vec![0];
         for uuid in self
             .nodes
@@ -85,16 +85,18 @@ impl World {
     pub(super) fn compare_generations(&self) -> Comparison {
         let uuids = self.nodes.map(|node| node.generations.0);
         let node_where = |holds: &dyn Fn(usize) -> bool| (0..2).find(|&n| holds(n));
-        if uuids[0][CURRENT] == uuids[1][CURRENT] {
-            // Rules 34 to 37: a node has missed the end of a resync. Rule 40: a node was Primary
-            // when it lost power.
+        if uuids[0][CURRENT_UUID_INDEX] == uuids[1][CURRENT_UUID_INDEX] {
+            // With equal current UUIDs, the newer node is the one that has missed the end of a
+            // resync (DRBD's rules 34 to 37), or else the one that lost power as Primary (rule 40).
             let missed_end = node_where(&|n| self.nodes[n].generations.has_own_generation());
             let newer = missed_end.or(node_where(&|n| self.nodes[n].has_crashed));
             return newer.map_or(Comparison::Same, Comparison::Newer);
         }
-        // Rules 50 to 80: a node has its peer's current UUID as its bitmap UUID, or in its history.
-        // Rules 90 and 100: neither node has, which is a split brain.
-        let newer = node_where(&|n| uuids[n][BITMAP..].contains(&uuids[1 - n][CURRENT]));
+        // A node is newer if it has its peer's current UUID as its bitmap UUID or in its history
+        // (DRBD's rules 50 to 80). If neither node does, it is a split brain (rules 90 and 100).
+        let newer = node_where(&|n| {
+            uuids[n][BITMAP_UUID_INDEX..].contains(&uuids[1 - n][CURRENT_UUID_INDEX])
+        });
         newer.map_or(Comparison::SplitBrain, Comparison::Newer)
     }
 
@@ -108,37 +110,38 @@ impl World {
             (_, Comparison::Same, _) => return self.become_in_sync(rules),
             (_, Comparison::SplitBrain, None) => {
                 for n in 0..2 {
-                    self.apply_guards(n, Evidence::SplitBrain, rules);
-                    (self.nodes[n].split_brain, self.nodes[n].stands_alone) = (true, true);
+                    self.update_resync_guards(n, Evidence::SplitBrain, rules);
+                    (self.nodes[n].split_brain, self.nodes[n].is_standalone) = (true, true);
                 }
                 return;
             }
         };
         let target = 1 - source;
         if self.nodes[target].is_primary {
-            self.nodes[target].stands_alone = true;
+            self.nodes[target].is_standalone = true;
             return;
         }
         self.nodes[target].disk = self.nodes[target].disk.min(Disk::Outdated);
         self.nodes[source].disk = Disk::UpToDate;
         self.nodes[source].is_suspended = false;
-        if self.apply_guards(source, Evidence::BecomesSource, rules) {
-            self.nodes[source].stands_alone = true;
+        if self.update_resync_guards(source, Evidence::BecomesSource, rules) {
+            self.nodes[source].is_standalone = true;
             if self.nodes[source].is_primary {
                 self.continue_alone(source);
             }
             return;
         }
-        // Both nodes take the resync's UUID before the target's handler runs.
-        self.nodes[source].generations.set_bitmap(FRESH_UUID);
-        self.nodes[target].generations.0[..=BITMAP].copy_from_slice(&[FRESH_UUID, 0]);
+        // DRBD gives both nodes the resync's UUID before it calls `before-resync-target`, so the
+        // UUIDs change even if the target then refuses the resync.
+        self.nodes[source].generations.set_bitmap_uuid(FRESH_UUID);
+        self.nodes[target].generations.0[..=BITMAP_UUID_INDEX].copy_from_slice(&[FRESH_UUID, 0]);
         (
             self.nodes[source].peer_is_outdated,
             self.nodes[source].split_brain,
         ) = (true, false);
-        let is_refused = self.apply_guards(target, Evidence::BecomesTarget, rules);
+        let is_refused = self.update_resync_guards(target, Evidence::BecomesTarget, rules);
         let node = &mut self.nodes[target];
-        (node.split_brain, node.stands_alone) = (is_refused, is_refused);
+        (node.split_brain, node.is_standalone) = (is_refused, is_refused);
         if !is_refused {
             (node.disk, node.was_current, node.resync_unconfirmed) =
                 (Disk::Inconsistent, false, true);
@@ -147,29 +150,30 @@ impl World {
         }
     }
 
-    pub(super) fn target_finishes(&mut self, source: usize) {
+    pub(super) fn finish_resync_on_target(&mut self, source: usize) {
         let from = self.nodes[source];
         let target = &mut self.nodes[1 - source];
         let [current, resync, history, _] = from.generations.0;
         target.generations = Generations([current, 0, resync, history]);
         (target.disk, target.has_crashed, target.was_current) = (Disk::UpToDate, false, true);
-        self.has_lost_writes |= target.has_own_writes;
-        if std::mem::take(&mut self.bad_block_is_marked) {
+        self.has_lost_writes |= target.has_unreplicated_writes;
+        if std::mem::take(&mut self.bad_block_is_marked_out_of_sync) {
             target.has_bad_block = from.has_bad_block;
         }
-        self.nodes[source].has_own_writes = false;
+        self.nodes[source].has_unreplicated_writes = false;
     }
 
-    pub(super) fn source_finishes(&mut self, source: usize, rules: Rules) {
-        self.nodes[source].generations.set_bitmap(0);
+    pub(super) fn finish_resync_on_source(&mut self, source: usize, rules: Rules) {
+        self.nodes[source].generations.set_bitmap_uuid(0);
         self.become_in_sync(rules);
     }
 
-    /// Makes both nodes connected and UpToDate, and records that as a command on each node would.
+    /// Makes both nodes connected and UpToDate, and updates their records as if a `failover`
+    /// command on each node had seen that state.
     fn become_in_sync(&mut self, rules: Rules) {
         self.link = Link::InSync;
         for n in 0..2 {
-            self.apply_guards(n, Evidence::InSync, rules);
+            self.update_resync_guards(n, Evidence::InSync, rules);
             let peer_serves = self.nodes[1 - n].is_primary;
             let node = &mut self.nodes[n];
             node.is_owner &= !peer_serves;
@@ -193,7 +197,7 @@ impl World {
         let node = &mut self.nodes[n];
         (node.is_primary, node.is_suspended, node.disk) = (true, false, Disk::UpToDate);
         node.peer_is_outdated = true;
-        node.generations.begin_unless_ahead();
+        node.generations.begin_generation_unless_ahead();
     }
 
     /// Cuts the power of node `n`, which forgets everything that is not on its disks.
@@ -204,14 +208,14 @@ impl World {
         if node.disk == Disk::UpToDate && !node.peer_is_outdated {
             node.disk = Disk::Consistent;
         }
-        if node.has_refused_as_source() {
-            node.guards.damage = Suspicion::Recorded;
+        if node.has_refused_to_be_sync_source() {
+            node.guards.damage = DamageSuspicion::Recorded;
         }
         (
             node.is_on,
             node.is_primary,
             node.is_suspended,
-            node.stands_alone,
+            node.is_standalone,
         ) = (false, false, false, false);
         (node.was_current, node.resync_unconfirmed, node.split_brain) = (false, false, false);
     }

@@ -1,9 +1,9 @@
 //! The steps of the model: faults, the workload and the commands.
 
 use super::drbd::Comparison;
-use super::{Block, Evidence, Link, Rules, Standing, Step, World};
+use super::{BadBlockKind, Evidence, Link, Rules, Standing, Step, World};
 use crate::model::facts::Disk;
-use crate::state::guards::{Lead, Suspicion};
+use crate::state::guards::{DamageSuspicion, Lead};
 
 /// Returns `None` unless the precondition of a step holds, so that `?` rejects the step.
 fn require(holds: bool) -> Option<()> {
@@ -12,13 +12,14 @@ fn require(holds: bool) -> Option<()> {
 
 impl World {
     /// Returns the world after `step`, or `None` if the step is impossible or refused.
-    pub(super) fn after(mut self, step: Step, rules: Rules) -> Option<Self> {
+    pub(super) fn after_step(mut self, step: Step, rules: Rules) -> Option<Self> {
         let both_on = self.nodes.iter().all(|node| node.is_on);
         match step {
             Step::Write(n) => {
-                // With a connection, a write reaches both disks, and changes nothing in the model.
+                // A write on a connected node reaches both disks and changes nothing in the model,
+                // so only writes on a disconnected node are steps.
                 require(self.serves(n) && self.link == Link::Apart)?;
-                self.nodes[n].has_own_writes = true;
+                self.nodes[n].has_unreplicated_writes = true;
             }
             Step::PowerLoss(n) => {
                 require(self.nodes[n].is_on)?;
@@ -28,15 +29,16 @@ impl World {
                 require(self.link != Link::Apart)?;
                 self.break_link();
             }
-            Step::FindBadBlock(n, block) => self.verify(n, block, rules)?,
+            Step::FindBadBlock(n, block) => self.corrupt_block_and_verify(n, block, rules)?,
             Step::Boot(n) => {
-                // The step also stands for `failover up` on a running node that is StandAlone.
-                require(!self.nodes[n].is_on || self.nodes[n].stands_alone)?;
-                (self.nodes[n].is_on, self.nodes[n].stands_alone) = (true, false);
-                self.record_lead(n, rules);
+                // `Boot` also models `failover up`, so it is possible on a running node that is
+                // StandAlone.
+                require(!self.nodes[n].is_on || self.nodes[n].is_standalone)?;
+                (self.nodes[n].is_on, self.nodes[n].is_standalone) = (true, false);
+                self.record_if_ahead_of_peer(n, rules);
             }
             Step::Connect => {
-                let both_try = self.nodes.iter().all(|node| !node.stands_alone);
+                let both_try = self.nodes.iter().all(|node| !node.is_standalone);
                 require(both_on && both_try && self.link == Link::Apart)?;
                 self.handshake(None, rules);
             }
@@ -47,15 +49,15 @@ impl World {
                 let has_finished = self.nodes[1 - source].disk == Disk::UpToDate;
                 require(has_finished == (step == Step::SourceFinishes))?;
                 if has_finished {
-                    self.source_finishes(source, rules);
+                    self.finish_resync_on_source(source, rules);
                 } else {
-                    self.target_finishes(source);
+                    self.finish_resync_on_target(source);
                 }
             }
             Step::Stop(n) => {
                 require(self.serves(n))?;
                 self.nodes[n].is_primary = false;
-                self.record_lead(n, rules);
+                self.record_if_ahead_of_peer(n, rules);
             }
             Step::Start(n) => self.start(n, rules)?,
             Step::Takeover(n) => self.take_over(n, false, rules)?,
@@ -65,60 +67,66 @@ impl World {
                 self.take_over(n, true, rules)?;
             }
             Step::RestoreFile(n) => {
-                require(self.serves(n) && self.bad_block == Some(Block::Checksummed))?;
+                require(self.serves(n) && self.bad_block == Some(BadBlockKind::Checksummed))?;
                 self.nodes[n].has_bad_block = false;
             }
             Step::Scrub(n) => {
-                require(self.serves(n) && self.nodes[n].guards.damage != Suspicion::None)?;
-                let is_covered = self.bad_block == Some(Block::Checksummed);
+                require(self.serves(n) && self.nodes[n].guards.damage != DamageSuspicion::None)?;
+                let is_covered = self.bad_block == Some(BadBlockKind::Checksummed);
                 let is_clean = !(is_covered && self.nodes[n].has_bad_block);
                 require(is_clean && (is_covered || rules == Rules::Release022))?;
-                self.apply_guards(n, Evidence::DamageRefuted, rules);
+                self.update_resync_guards(n, Evidence::DamageRefuted, rules);
             }
             Step::OverwritePeer(n) => {
-                require(self.serves(n) && self.nodes[n].guards.damage != Suspicion::None)?;
-                self.good_block_is_given_up = true;
-                self.apply_guards(n, Evidence::DamageRefuted, rules);
+                require(self.serves(n) && self.nodes[n].guards.damage != DamageSuspicion::None)?;
+                self.loss_of_good_block_is_accepted = true;
+                self.update_resync_guards(n, Evidence::DamageRefuted, rules);
             }
             Step::ResolveSplitBrain { victim } => {
                 require(both_on && self.link == Link::Apart)?;
                 self.resolve_split_brain(victim, rules)?;
             }
         }
-        Some(self.renumbered())
+        Some(self.with_renumbered_uuids())
     }
 
-    /// Lets a block go bad on node `bad_node`, and a verify find it. The active node judges its own
-    /// version of the block. The product repairs a standby's checksummed block at once, which the
-    /// model leaves out.
-    fn verify(&mut self, bad_node: usize, block: Block, rules: Rules) -> Option<()> {
+    /// Models that a block goes bad on `bad_node` and an online verify finds the difference. The
+    /// active node records a verdict of damage unless a checksum shows that its own version is
+    /// good. The model leaves out that the real program repairs a standby's checksummed block at
+    /// once.
+    fn corrupt_block_and_verify(
+        &mut self,
+        bad_node: usize,
+        block: BadBlockKind,
+        rules: Rules,
+    ) -> Option<()> {
         let active = (0..2).find(|&n| self.serves(n))?;
         require(self.link == Link::InSync && self.bad_block.is_none())?;
         (
             self.bad_block,
-            self.bad_block_is_marked,
+            self.bad_block_is_marked_out_of_sync,
             self.nodes[bad_node].has_bad_block,
         ) = (Some(block), true, true);
         let is_suspected = match block {
-            Block::Checksummed => bad_node == active,
-            Block::WithoutChecksum => rules == Rules::Current,
+            BadBlockKind::Checksummed => bad_node == active,
+            BadBlockKind::WithoutChecksum => rules == Rules::Current,
         };
         if is_suspected {
-            self.nodes[active].guards.damage = Suspicion::Recorded;
+            self.nodes[active].guards.damage = DamageSuspicion::Recorded;
         }
         Some(())
     }
 
-    fn record_lead(&mut self, n: usize, rules: Rules) {
+    fn record_if_ahead_of_peer(&mut self, n: usize, rules: Rules) {
         let node = self.nodes[n];
         if self.link == Link::Apart
             && !node.is_primary
             && node.disk >= Disk::Outdated
             && node.generations.has_own_generation()
         {
-            self.apply_guards(n, Evidence::UnreplicatedWrites, rules);
+            self.update_resync_guards(n, Evidence::UnreplicatedWrites, rules);
             if node.split_brain {
-                self.apply_guards(n, Evidence::SplitBrain, rules);
+                self.update_resync_guards(n, Evidence::SplitBrain, rules);
             }
         }
     }
@@ -129,18 +137,19 @@ impl World {
         if self.link != Link::Apart {
             require(node.disk == Disk::UpToDate && !peer.is_primary)?;
             (self.nodes[n].is_primary, self.nodes[1 - n].is_owner) = (true, false);
-            // A target's promotion tells its source that the resync has ended.
+            // If the promoted node was the target of a resync, its source learns from the promotion
+            // that the resync has ended.
             if self.link == (Link::Resync { source: 1 - n }) {
-                self.source_finishes(1 - n, rules);
+                self.finish_resync_on_source(1 - n, rules);
             }
             return Some(());
         }
         require(matches!(self.standing(n, rules), Standing::Ahead { .. }))?;
         if peer.is_on {
-            require(node.has_refused_as_source() && !peer.stands_alone)?;
-            self.nodes[n].stands_alone = false;
+            require(node.has_refused_to_be_sync_source() && !peer.is_standalone)?;
+            self.nodes[n].is_standalone = false;
             self.handshake(None, rules);
-            require(self.nodes[n].stands_alone && self.nodes[n].disk == Disk::UpToDate)?;
+            require(self.nodes[n].is_standalone && self.nodes[n].disk == Disk::UpToDate)?;
             require(self.nodes[1 - n].disk <= Disk::Outdated)?;
         }
         self.continue_alone(n);
@@ -159,18 +168,18 @@ impl World {
         };
         require(is_allowed != is_declared)?;
         self.power_off(1 - n);
-        let is_explained = self.bad_block == Some(Block::Checksummed) && !node.has_bad_block;
-        if self.bad_block_is_marked
+        let is_explained = self.bad_block == Some(BadBlockKind::Checksummed) && !node.has_bad_block;
+        if self.bad_block_is_marked_out_of_sync
             && !node.is_owner
             && !is_explained
-            && !self.good_block_is_given_up
+            && !self.loss_of_good_block_is_accepted
         {
-            self.nodes[n].guards.damage = Suspicion::Recorded;
+            self.nodes[n].guards.damage = DamageSuspicion::Recorded;
         }
         self.continue_alone(n);
         let node = &mut self.nodes[n];
         (node.is_owner, node.was_current, node.resync_unconfirmed) = (true, true, false);
-        node.stands_alone = false;
+        node.is_standalone = false;
         Some(())
     }
 
@@ -180,21 +189,21 @@ impl World {
         let survivor = 1 - victim;
         let is_reported = |n: usize| self.standing(n, rules) == Standing::Diverged;
         require((0..2).any(is_reported))?;
-        self.nodes[victim].has_own_writes = false;
-        self.good_block_is_given_up |=
-            self.bad_block_is_marked && self.nodes[survivor].guards.damage == Suspicion::None;
-        self.apply_guards(victim, Evidence::WritesDiscarded, rules);
+        self.nodes[victim].has_unreplicated_writes = false;
+        self.loss_of_good_block_is_accepted |= self.bad_block_is_marked_out_of_sync
+            && self.nodes[survivor].guards.damage == DamageSuspicion::None;
+        self.update_resync_guards(victim, Evidence::WritesDiscarded, rules);
         let node = &mut self.nodes[victim];
         (node.is_primary, node.is_suspended, node.is_owner) = (false, false, false);
-        node.generations.begin_unless_ahead();
-        *self = self.renumbered();
+        node.generations.begin_generation_unless_ahead();
+        *self = self.with_renumbered_uuids();
         let is_missed = self.compare_generations() != Comparison::SplitBrain;
         if is_missed && self.nodes[survivor].guards.lead == Lead::Diverged {
-            self.nodes[survivor].generations.begin();
-            *self = self.renumbered();
+            self.nodes[survivor].generations.begin_generation();
+            *self = self.with_renumbered_uuids();
         }
         for node in &mut self.nodes {
-            (node.stands_alone, node.split_brain) = (false, false);
+            (node.is_standalone, node.split_brain) = (false, false);
         }
         self.nodes[survivor].is_owner = true;
         self.handshake(Some(victim), rules);
