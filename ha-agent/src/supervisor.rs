@@ -39,7 +39,7 @@ use reader::DrbdReader;
 use store::Store;
 
 /// How long a stopping agent waits for its last notes to reach etcd.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+const NOTE_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Supervisor {
     node: NodeState,
@@ -47,7 +47,7 @@ pub(crate) struct Supervisor {
     reader: DrbdReader,
     mode_change: Option<ModeChange>,
     /// When a stopping agent exits even if its last notes have not reached etcd.
-    flush_deadline: Option<Duration>,
+    note_flush_deadline: Option<Duration>,
     stopped: bool,
 }
 
@@ -58,7 +58,7 @@ impl Supervisor {
             stores: BTreeMap::new(),
             reader: DrbdReader::default(),
             mode_change: None,
-            flush_deadline: None,
+            note_flush_deadline: None,
             stopped: false,
         }
     }
@@ -69,7 +69,7 @@ impl Supervisor {
         let cx = &mut Context::new(host, &mut self.node);
         let name = Name::from(setup.resource.name.as_str());
         let applied = match self.stores.get_mut(&name) {
-            Some(store) => store.reload(cx, &setup),
+            Some(store) => store.apply_changed_setup(cx, &setup),
             None => {
                 let store = Store::new(cx, &setup, self.stores.len());
                 self.stores.insert(name, store);
@@ -87,7 +87,7 @@ impl Supervisor {
         if self
             .stores
             .get_mut(name)
-            .is_some_and(|store| !store.retire(cx))
+            .is_some_and(|store| !store.release_if_removable(cx))
         {
             return false;
         }
@@ -101,7 +101,7 @@ impl Supervisor {
             .stores
             .values()
             .flat_map(|store| &store.service.networks);
-        self.node.networks.select(used);
+        self.node.networks.set_probed_networks(used);
     }
 
     /// Whether the process may exit, after [`Input::Stop`].
@@ -119,9 +119,9 @@ impl Supervisor {
                 }
             }
             Input::Progress(id, step) => {
-                let job = self.node.jobs.extend(id, now.saturating_add(step));
+                let job = self.node.jobs.extend_deadline(id, now.saturating_add(step));
                 if let Some(Job::Store(name, StoreJob::Operate(..))) = job {
-                    self.node.start_slots.extend(now, name);
+                    self.node.start_slots.extend_deadline(now, name);
                 }
             }
             Input::Etcd(session, reply) => {
@@ -136,10 +136,10 @@ impl Supervisor {
             }
             Input::ContainerExited(name) => self.with_store(&name, Store::container_exited),
             Input::Links(name, links) => {
-                self.with_store(&name, |s| s.service.use_links(links));
+                self.with_store(&name, |s| s.service.set_container_links(links));
                 self.node.networks_changed = true;
             }
-            Input::Silenced(name) => self.with_store(&name, |s| s.service.silenced = true),
+            Input::Silenced(name) => self.with_store(&name, |s| s.service.containers_killed = true),
             Input::OffNetwork(name, deadline) => {
                 self.with_store(&name, |s| s.service.confirm_off_network(deadline));
             }
@@ -183,7 +183,7 @@ impl Supervisor {
         if self.deliver_etcd_events(host) {
             next = now;
         }
-        self.update_stopped(now);
+        self.check_if_agent_may_exit(now);
         let sessions = self
             .node
             .sessions
@@ -230,8 +230,8 @@ impl Supervisor {
                             .switched_on(&node, host.wall_clock());
                     }
                 }
-                // Stores that noticed the peer's failure while this job ran use the same
-                // confirmation.
+                // Wake every store: one that noticed the peer's failure while this fence job ran
+                // can use the job's confirmation that the peer is off.
                 for store in self.stores.values_mut().filter(|_| is_confirmed_off) {
                     store.service.schedule.wake();
                 }
@@ -291,14 +291,17 @@ impl Supervisor {
         Ok(())
     }
 
-    fn update_stopped(&mut self, now: Duration) {
+    fn check_if_agent_may_exit(&mut self, now: Duration) {
         if self.node.stop_reason.is_none()
             || self.stopped
             || !self.stores.values().all(Store::may_exit)
         {
             return;
         }
-        self.stopped = now >= *self.flush_deadline.get_or_insert(now + FLUSH_TIMEOUT)
+        self.stopped = now
+            >= *self
+                .note_flush_deadline
+                .get_or_insert(now + NOTE_FLUSH_TIMEOUT)
             || self
                 .node
                 .sessions

@@ -27,8 +27,9 @@ pub(super) trait Engine {
     /// Keeps an active store running, or steps down, while DRBD cannot be read.
     fn reconcile_without_reading(&mut self, service: &mut Service, cx: &mut Context<'_>);
 
-    /// Replaces [`Engine::reconcile`] while the DRBD resource is not configured in the kernel.
-    fn reconcile_down(&mut self, service: &mut Service, cx: &mut Context<'_>);
+    /// Is called instead of [`Engine::reconcile`] while the DRBD resource is not configured in the
+    /// kernel.
+    fn reconcile_while_drbd_down(&mut self, service: &mut Service, cx: &mut Context<'_>);
 
     /// Runs at the end of each step, to update the deadlines and the status and to inform the
     /// peers.
@@ -60,7 +61,7 @@ pub(super) trait Engine {
     ) -> Result<(), String>;
 
     /// Whether the store is fully started here, can write, and is not about to move.
-    fn is_settled(&self) -> bool;
+    fn is_running_steadily(&self) -> bool;
 
     /// Why a move for `cause` must not go to `peer`, or `None` if the engine has no objection.
     fn objection_to_target(
@@ -84,7 +85,7 @@ pub(super) trait Engine {
     fn drain(&mut self, service: &mut Service, cx: &mut Context<'_>, reason: StopReason) -> bool;
 
     /// Applies changed settings. Returns `false` if they need a restart of the agent.
-    fn reload(&mut self, setup: &EngineSetup) -> bool;
+    fn apply_changed_setup(&mut self, setup: &EngineSetup) -> bool;
 
     /// Whether the next reading must include the store's ledger, mount and lock.
     fn needs_local_state(&self, _service: &Service, _now: Duration) -> bool {

@@ -7,8 +7,9 @@
 //! acknowledge writes. The engine may always delay such an action, or step down.
 //!
 //! The state machine trusts that every node in the view's `clean` set has all acknowledged writes.
-//! [`EtcdEngine::restrict_view`] must therefore run on the view of each reading before the state
-//! machine sees it. Otherwise a stale replica could be recorded as current, or become active.
+//! [`EtcdEngine::remove_unproven_clean_nodes`] must therefore run on the view of each reading
+//! before the state machine sees it. Otherwise a stale replica could be recorded as current, or
+//! become active.
 
 mod actions;
 mod client_lease;
@@ -55,7 +56,7 @@ impl Engine for EtcdEngine {
         self.read_notes(service, cx);
         self.handle_record_deletion(service);
         self.update_timing_from_kernel(cx.now, drbd, reading_age);
-        self.check_premises(service, cx, drbd);
+        self.check_drbd_safety_settings(service, cx, drbd);
         premises::update_disk_marker(service, cx, drbd);
         if service.is_idle() {
             self.sync_phase_with_role(service, cx);
@@ -68,7 +69,7 @@ impl Engine for EtcdEngine {
             serving,
             reading.counts.losses,
         );
-        self.restrict_view(service, drbd);
+        self.remove_unproven_clean_nodes(service, drbd);
         self.outdated_nodes = self.outdated_peers(drbd, cx.now);
         self.handle_lost_peer(service, cx);
         let is_active_here = service.primary
@@ -83,26 +84,27 @@ impl Engine for EtcdEngine {
             },
         );
         if service.is_evicting() && service.primary {
-            return self.stay_evicted(service, cx);
+            return self.step_while_evicting(service, cx);
         }
         if self.in_manual_mode() && service.is_idle() {
-            return self.stay_manual(service, cx);
+            return self.step_in_manual_mode(service, cx);
         }
-        // The record was deleted, but DRBD has given the connection up, which shows that the peer
-        // has become Primary. This node has acknowledged no write since the link failed, so a
-        // forced stop loses nothing.
+        // Step down by force if the record in etcd was deleted while this node was isolated, and
+        // DRBD has stopped connecting, which shows that the peer has become Primary. This node has
+        // acknowledged no write since the link failed, so the forced stop loses nothing.
         if self.state_machine.is_none() && self.is_isolated && drbd.given_up() {
             return service.step_down(cx, "the peer has taken over", true, None);
         }
-        // An owner whose replica is damaged ends each connection at once, and each connection would
-        // restart its wait for the peer's lease. After a failed attempt to bring DRBD up, the owner
-        // therefore does not reconnect for two leases.
+        // An owner that has failed to bring DRBD up does not reconnect for two leases, whose length
+        // is looked up here. If its replica is damaged, every new connection ends at once, and
+        // would only restart the owner's wait for the peer's lease to expire.
         let lease = self
-            .seen_record()
+            .state_machine_record()
             .filter(|seen| seen.record.owner == self.setup.me)
             .map(|seen| seen.record.lease);
         let awaits_lease = !service.primary
-            && (service.up_failed_at.zip(lease)).is_some_and(|(at, lease)| cx.now < at + 2 * lease);
+            && (service.drbd_up_failed_at.zip(lease))
+                .is_some_and(|(at, lease)| cx.now < at + 2 * lease);
         // DRBD stops connecting when both ends were Primary, so the agent must reconnect it.
         if drbd.given_up()
             && !awaits_lease
@@ -110,29 +112,29 @@ impl Engine for EtcdEngine {
             && !self.resuming_io
             && !(service.primary && drbd.fails_all_io())
         {
-            service.bring_up(cx);
+            service.bring_drbd_up(cx);
         }
         if self.state_machine.is_none() {
             if let Some(local) = &reading.local {
-                self.claimed = local.claimed && local.command.is_none();
+                self.ledger_says_active = local.claimed && local.command.is_none();
             }
             self.find_or_create_record(service, cx, drbd);
         } else {
             self.advance_switchover(service, cx);
             self.step_down_if_cut_off(service, cx);
-            self.remind_sync_source(service, cx, drbd);
+            self.repeat_resync_end_report(service, cx, drbd);
         }
-        if !service.primary && self.must_stand_aside(service, cx) {
+        if !service.primary && self.must_stay_secondary(service, cx) {
             self.read_record_when_due(service, cx);
         } else {
-            self.stands_aside = false;
+            self.announces_step_down = false;
             self.accept_step_down_note();
             self.decide(service, cx);
         }
         if !self.view.primaries.is_empty() {
-            self.evidence = None;
+            self.off_evidence = None;
         }
-        if self.phase == ServicePhase::Failed && !service.escalated {
+        if self.phase == ServicePhase::Failed && !service.forced_recovery_active {
             service.step_down(cx, "the start failed", drbd.cannot_write(), None);
         }
     }
@@ -148,7 +150,7 @@ impl Engine for EtcdEngine {
             service.set_disk_marker(cx, true);
         }
         if service.is_evicting() && service.primary {
-            return self.stay_evicted(service, cx);
+            return self.step_while_evicting(service, cx);
         }
         if self.state_machine.is_none() {
             return self.read_record_when_due(service, cx);
@@ -160,21 +162,21 @@ impl Engine for EtcdEngine {
         self.decide_without_reading(service, cx);
     }
 
-    fn reconcile_down(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+    fn reconcile_while_drbd_down(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         self.read_notes(service, cx);
         self.view = ha_arbiter::Drbd::default();
         self.handle_record_deletion(service);
         if service.is_idle() {
             self.sync_phase_with_role(service, cx);
         }
-        service.report_down(cx, self.in_manual_mode());
+        service.handle_drbd_down(cx, self.in_manual_mode());
         self.read_record_when_due(service, cx);
     }
 
     fn finish_step(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         self.set_deadlines(service, cx.now);
-        self.start_waiting_handlers(service, cx);
-        self.answer_handlers(cx);
+        self.start_waiting_fence_handlers(service, cx);
+        self.answer_fence_handlers(cx);
         self.publish_member_status(service, cx);
         self.recover_failed_peer(service, cx);
         let status = &mut service.status;
@@ -184,7 +186,8 @@ impl Engine for EtcdEngine {
             .get(&self.setup.session)
             .cloned()
             .flatten();
-        status.decides = self.state_machine.is_some() || (status.decides && self.entering_manual);
+        status.decides =
+            self.state_machine.is_some() || (status.decides && self.entering_manual_mode);
         let machine = self
             .state_machine
             .as_ref()
@@ -207,7 +210,8 @@ impl Engine for EtcdEngine {
             (Operation::Promote, Ok(_)) => info!(resource = %service.name, "promoted to Primary"),
             (Operation::Promote, Err(_)) => service.retry_later(cx.now),
             (Operation::Start { .. }, Ok(_)) => {
-                (self.phase, self.peer_fault, self.evidence) = (ServicePhase::Running, None, None)
+                (self.phase, self.peer_fault, self.off_evidence) =
+                    (ServicePhase::Running, None, None)
             }
             (Operation::Start { .. }, Err(failure)) => {
                 service.note_start_or_stop_failure(cx.now, &failure.why);
@@ -224,7 +228,7 @@ impl Engine for EtcdEngine {
             (Operation::Stop | Operation::ForceStop, Err(failure)) => {
                 service.retry_later(cx.now);
                 if self.stop_urgency == StopUrgency::ByDeadline {
-                    service.retry_soon(cx.now);
+                    service.retry_stop_soon(cx.now);
                 }
                 if service.is_evicting() {
                     return;
@@ -232,13 +236,15 @@ impl Engine for EtcdEngine {
                 if self.stop_urgency != StopUrgency::None {
                     self.stop_urgency = StopUrgency::Now;
                     service.note_start_or_stop_failure(cx.now, &failure.why);
-                } else if self.moving_to().is_some() {
+                } else if self.switchover_target().is_some() {
                     self.switchover_stop_failed(service, cx, &failure);
                 } else {
                     service.note_start_or_stop_failure(cx.now, &failure.why);
                     // A store that cannot be stopped is started again, unless the flap guard or the
                     // recovery ladder forbids that.
-                    if service.flap_guard.pause_reason(cx.now).is_none() && !service.escalated {
+                    if service.flap_guard.pause_reason(cx.now).is_none()
+                        && !service.forced_recovery_active
+                    {
                         self.restart_state_machine(service);
                     }
                 }
@@ -270,17 +276,19 @@ impl Engine for EtcdEngine {
                 warn!(%resource, "cannot report the end of the resync again: {}", failure.why);
             }
             (StoreJob::CheckStateDir, result) => {
-                self.state_dir.check_ended(cx.now, result);
+                self.state_dir_check.check_ended(cx.now, result);
                 service.schedule.wake();
             }
             (StoreJob::Preflight, result) => {
-                self.preflight.check_ended(cx.now, result);
+                self.preflight_check.check_ended(cx.now, result);
                 service.schedule.wake();
             }
-            (StoreJob::ReadFenceSetup, result) => self.fence_setup_read(service, cx.now, result),
+            (StoreJob::ReadFenceSetup, result) => {
+                self.fence_setup_read_ended(service, cx.now, result)
+            }
             (StoreJob::Save(file), result) => {
                 self.state_file_saved(service, file, result);
-                self.answer_handlers(cx);
+                self.answer_fence_handlers(cx);
             }
             _ => {}
         }
@@ -294,7 +302,9 @@ impl Engine for EtcdEngine {
         request: &AgentRequest,
     ) -> Result<(), String> {
         match request {
-            AgentRequest::FencePeer { peer, .. } => self.begin_handler(service, cx, client, *peer),
+            AgentRequest::FencePeer { peer, .. } => {
+                self.begin_fence_handler_call(service, cx, client, *peer)
+            }
             AgentRequest::Switch { to, .. } => {
                 let id = self.request_switchover(service, cx, to.clone())?;
                 cx.host.respond(client, AgentResponse::Switch { id });
@@ -312,7 +322,7 @@ impl Engine for EtcdEngine {
         Ok(())
     }
 
-    fn is_settled(&self) -> bool {
+    fn is_running_steadily(&self) -> bool {
         self.phase == ServicePhase::Running
             && self.view.primary
             && !self.view.frozen
@@ -371,7 +381,7 @@ impl Engine for EtcdEngine {
         self.own_fault.get_or_insert_with(|| cause.reason(cx.me()));
         let reachable = |to: &_| self.view.clean.contains(*to) && !self.view.frozen;
         if let (None, Some(to)) = (
-            self.moving_to(),
+            self.switchover_target(),
             self.setup.members.node(to).filter(reachable),
         ) {
             self.switchover = Switchover::moving(to, cause, cx.now);
@@ -379,7 +389,7 @@ impl Engine for EtcdEngine {
     }
 
     fn clear_failed_nodes(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        self.state_dir.expire();
+        self.state_dir_check.expire();
         if !self.notes.failed_nodes.is_empty() {
             self.write_failed_nodes(service, cx, &Default::default());
         }
@@ -401,8 +411,9 @@ impl Engine for EtcdEngine {
                 Cause::new(CauseKind::Requested, "failover-agent is stopping"),
             );
         }
-        // An isolated store must step down before the agent exits. After that, a node that reaches
-        // neither its peer nor etcd does not wait to see the store start elsewhere.
+        // The drain is not complete while the containers are isolated from the network, because
+        // such a store must step down before the agent exits. Once it has, a node that reaches
+        // neither its peer nor etcd exits without waiting for the store to start elsewhere.
         if self.is_isolated && !service.is_evicted() {
             return false;
         }
@@ -429,7 +440,7 @@ impl Engine for EtcdEngine {
             }
     }
 
-    fn reload(&mut self, setup: &EngineSetup) -> bool {
+    fn apply_changed_setup(&mut self, setup: &EngineSetup) -> bool {
         let EngineSetup::Etcd(new) = setup else {
             return false;
         };
@@ -460,7 +471,7 @@ impl Engine for EtcdEngine {
             EtcdRequester::ModeChange(_) => service.schedule.wake(),
             EtcdRequester::FenceHandler(client) => {
                 self.save_record_revision(service, cx, event.answer);
-                self.continue_handler(service, cx, client, &event);
+                self.continue_fence_handler_call(service, cx, client, &event);
             }
             _ => {
                 self.read_notes(service, cx);
@@ -474,7 +485,7 @@ impl Engine for EtcdEngine {
         if let Some(node) = self.setup.members.node(peer).filter(|_| !service.primary) {
             self.record_off_evidence(node, revision, OffEvidence::Fenced);
         }
-        self.note_fenced(service, peer);
+        self.note_peer_fenced(service, peer);
     }
 
     fn peer_agent_runs(&self, service: &Service, cx: &Context<'_>, peer: &str) -> Option<bool> {
@@ -486,11 +497,11 @@ impl Engine for EtcdEngine {
 }
 
 impl EtcdEngine {
-    /// Drops the state machine if the record was deleted. The lease can then no longer be renewed,
-    /// so its deadline must not stay in force, even during an operation. Only an urgent stop keeps
-    /// it until that stop has ended.
+    /// Drops the state machine if the record in etcd was deleted, even while an operation runs: the
+    /// lease can no longer be renewed, and its deadline would kill the containers. During an urgent
+    /// stop, the state machine and its deadline are kept until the stop has ended.
     fn handle_record_deletion(&mut self, service: &mut Service) {
-        if self.no_record
+        if self.etcd_has_no_record
             && self.state_machine.is_some()
             && (service.is_idle() || self.stop_urgency == StopUrgency::None)
         {
@@ -501,15 +512,16 @@ impl EtcdEngine {
 
     /// Removes nodes from the view's `clean` set if DRBD's disk states alone do not prove that they
     /// have all acknowledged writes.
-    fn restrict_view(&mut self, service: &Service, drbd: &Drbd) {
+    fn remove_unproven_clean_nodes(&mut self, service: &Service, drbd: &Drbd) {
         let (me, current) = (
             self.setup.me,
-            self.seen_record().map(|seen| seen.record.current),
+            self.state_machine_record().map(|seen| seen.record.current),
         );
         let is_listed = current.is_none_or(|current| current.contains(me));
         let view = &mut self.view;
-        // With unsafe settings the standby may miss writes. Leaving it out of `clean` gets it
-        // recorded as outdated, so that it cannot take over.
+        // With unsafe DRBD settings a standby may miss writes. The Primary then leaves its peers
+        // out of `clean`, the set of nodes with all writes, so that the state machine records them
+        // as outdated and they cannot take over.
         let must_outdate_peers = view.primary && self.may_lose_writes && view.clean.contains(me);
         if must_outdate_peers {
             view.clean = Nodes::only(me);
@@ -517,8 +529,9 @@ impl EtcdEngine {
         if !view.primary && service.disk_marker.is_set {
             view.clean = view.clean.without(me);
         }
-        // Rule 9 lets a node that is not recorded as current take over. For that, a peer must be in
-        // sync with this node, and not merely UpToDate.
+        // A node that the record does not list as current may take over only if it is in sync with
+        // a current peer (rule 9 of `ha-arbiter`). Peers that are UpToDate but not in sync with
+        // this node are therefore removed from `clean`.
         if !view.primary && !is_listed && view.clean.contains(me) && !drbd.has_all_writes() {
             let in_sync = service.peers.iter().filter(|peer| drbd.in_sync_with(peer));
             let in_sync: Nodes = in_sync
@@ -526,9 +539,10 @@ impl EtcdEngine {
                 .collect();
             view.clean = view.clean.among(in_sync.with(me));
         }
-        // Only a node that is recorded as current and has a good disk may start the store or resume
-        // I/O. An empty `clean` set makes any other Primary step down in these cases, which leaves
-        // the store to a peer with the data.
+        // A Primary may start the store or resume I/O only if the record lists it as current and
+        // its disk is good. If it fails that test while its I/O is suspended or its service is
+        // stopped, `clean` is emptied below. The state machine then steps down, and leaves the
+        // store to a peer that has the data.
         let lacks_replica = current.is_some_and(|current| !current.among(view.clean).contains(me));
         if view.primary && lacks_replica && (view.frozen || !view.serving) {
             view.clean = Nodes::NONE;
@@ -537,10 +551,10 @@ impl EtcdEngine {
 
     /// Steps a store that is being evicted. The state machine is not polled, because it would
     /// outdate the peer that must take over, or ask for a stop that has already failed.
-    fn stay_evicted(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+    fn step_while_evicting(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         (self.queued_switchover, self.switchover) = (None, Switchover::None);
-        self.stands_aside = service.is_evicted();
-        if self.stands_aside {
+        self.announces_step_down = service.is_evicted();
+        if self.announces_step_down {
             cx.session(self.setup.session).vacate(&service.name);
         }
         self.read_record_when_due(service, cx);
@@ -573,8 +587,8 @@ impl EtcdEngine {
     }
 
     /// Whether this Secondary must not become active. If so, sets the status to the reason.
-    fn must_stand_aside(&mut self, service: &mut Service, cx: &mut Context<'_>) -> bool {
-        if self.moving_to().is_some() || service.operation() == Some(&Operation::Promote) {
+    fn must_stay_secondary(&mut self, service: &mut Service, cx: &mut Context<'_>) -> bool {
+        if self.switchover_target().is_some() || service.operation() == Some(&Operation::Promote) {
             return false;
         }
         if service.operation() == Some(&Operation::Up) {
@@ -586,13 +600,14 @@ impl EtcdEngine {
         if let Some(line) = service.flap_guard.pause_status_text(cx.now) {
             service.status.set_state(AgentState::Blocked, line);
             self.hand_over_after_failed_start(service, cx);
-        } else if let Some(why) = self.why_not_active(service, cx) {
+        } else if let Some(why) = self.why_must_not_become_active(service, cx) {
             service.report_not_ready(&why);
         } else {
             return false;
         }
         cx.session(self.setup.session).vacate(&service.name);
-        self.stands_aside = self.phase == ServicePhase::Stopped && self.moving_to().is_none();
+        self.announces_step_down =
+            self.phase == ServicePhase::Stopped && self.switchover_target().is_none();
         true
     }
 }

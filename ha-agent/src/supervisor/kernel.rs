@@ -12,7 +12,8 @@ use ha_failover::facts::Drbd;
 
 /// Why this node, as Primary, could acknowledge writes that a connected standby lacks.
 pub(super) fn write_loss_risk(drbd: &Drbd) -> Option<String> {
-    // DRBD 8.4 has no fencing policy without a disk, and DRBD 9 has none without a connection.
+    // A missing fencing policy is not a risk: DRBD 8.4 reports none without a disk, and DRBD 9
+    // reports none without a connection.
     match &drbd.fencing {
         Some(policy) if !drbd.freezes() => Some(format!(
             "the kernel uses `fencing {policy}` instead of resource-and-stonith"
@@ -51,7 +52,7 @@ pub(super) fn timing_with_detection(configured: &Config, detection: Duration) ->
 }
 
 /// Formats a problem in DRBD's settings for the status, with its consequence and the remedy.
-pub(super) fn explain_problem(resource: &str, problem: &str, consequence: &str) -> String {
+pub(super) fn explain_setting_problem(resource: &str, problem: &str, consequence: &str) -> String {
     format!(
         "{problem}, so {consequence}. Check drbd.conf, then run `failover reload {resource}` on \
          every node"

@@ -41,7 +41,8 @@ struct PendingStore {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ChangeStage {
     WritingNote,
-    /// The notes were read after the request, and may show the change.
+    /// The store's notes were read from etcd after the `disarmed` note was sent, and must now be
+    /// checked for the change.
     NotesRead,
     DeletingRecord,
     Done,

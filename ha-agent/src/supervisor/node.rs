@@ -33,7 +33,8 @@ pub(super) enum EtcdRequester {
     FenceHandler(ClientId),
     /// The store's engine, outside its state machine. The value is the time of the request.
     Store(Duration),
-    /// The deletion of a record that was abandoned when manual mode began without etcd.
+    /// The request deletes a record that stayed in etcd because manual mode began while etcd was
+    /// unreachable.
     Discard,
     ModeChange(ClientId),
 }
@@ -131,7 +132,7 @@ impl<'a> Context<'a> {
             self.submit(job);
         }
         for (index, session) in &mut self.node.sessions {
-            session.want_fence_lock(self.node.fencing.needs_lock(*index));
+            session.want_fence_lock(self.node.fencing.needs_fence_lock(*index));
             while let Some(call) = session.poll(self.now) {
                 self.host.call_etcd(*index, call);
             }

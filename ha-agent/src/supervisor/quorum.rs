@@ -36,12 +36,12 @@ use state::{SwitchoverStage, has_given_up_connecting};
 /// How often the ledger, mount and lock of a store are read while nothing happens to the store.
 const LOCAL_STATE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long after the local state was due a command still counts as running, if a hung state
-/// directory hides whether it has ended.
-const UNSEEN_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+/// If a hung state directory hides whether an operator's command has ended, the command counts as
+/// running until the read of the store's local state is overdue by this time.
+const UNOBSERVABLE_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a peer has to take a store that was stopped here by force.
-const YIELD_TIME: Duration = Duration::from_secs(20);
+const WAIT_FOR_PEER_TAKEOVER: Duration = Duration::from_secs(20);
 
 impl Engine for QuorumEngine {
     fn reconcile(
@@ -52,31 +52,34 @@ impl Engine for QuorumEngine {
         reading_age: Duration,
     ) {
         let (drbd, manual) = (&*reading.drbd, apply_disarmed_mode(service, cx));
-        self.settled = false;
+        self.serves_with_quorum = false;
         if !self.has_data {
             service.set_active_node(cx.now, drbd.primary_peer());
             service
                 .status
                 .set_state(AgentState::Tiebreaker, "diskless tiebreaker");
             if !manual && has_given_up_connecting(drbd) {
-                service.bring_up(cx);
+                service.bring_drbd_up(cx);
             }
             return;
         }
-        self.note_demotion(service, service.primary, !drbd.lacks_quorum());
+        self.infer_unmount_from_demotion(service, service.primary, !drbd.lacks_quorum());
         if let Some(local) = &reading.local {
-            self.local.clone_from(local);
+            self.local_state.clone_from(local);
             self.local_state_due_at = cx.now + LOCAL_STATE_INTERVAL;
-        } else if cx.now > self.local_state_due_at + UNSEEN_COMMAND_TIMEOUT
-            && self.local.command.take().is_some()
+        } else if cx.now > self.local_state_due_at + UNOBSERVABLE_COMMAND_TIMEOUT
+            && self.local_state.command.take().is_some()
         {
-            // Assume that the command has ended, so that the health checks resume. They notice if
-            // the command has left the service incomplete.
-            (self.local.claimed, self.local.mounted) = (service.primary, service.primary);
+            // The store's local state has been unreadable for too long, so assume that the
+            // operator's command has ended and that a Primary has the store mounted. The health
+            // checks then resume, and notice if the command has left the service incomplete.
+            (self.local_state.claimed, self.local_state.mounted) =
+                (service.primary, service.primary);
             self.needs_journal_check = false;
         }
         self.stopped_by_agent &= !service.primary;
-        self.rejoin_queries.query_connected_peers(service, cx, drbd);
+        self.disarmed_mode_queries
+            .query_connected_peers(service, cx, drbd);
         if let Some(file) = self.vote.poll(cx.now, drbd, reading.counts) {
             service.submit(cx, StoreJob::Save(file));
         }
@@ -98,8 +101,9 @@ impl Engine for QuorumEngine {
                 .status
                 .set_state(AgentState::Manual, text.unwrap_or_default());
         } else if self.observation != before && !service.schedule.has_local_state {
-            // A command may have caused the change, so wait for a reading that includes the local
-            // state before deciding.
+            // DRBD's state has changed, possibly through an operator's command. Decide only after a
+            // reading that includes the store's ledger, mount and lock, which would show that
+            // command.
             service.schedule.request_reading();
             self.update_deadlines_only(service, cx.now);
         } else {
@@ -112,20 +116,21 @@ impl Engine for QuorumEngine {
         if manual || !self.has_data {
             return service.clear_deadlines();
         }
-        // If DRBD's events are not being received either, the deadlines stay unchanged.
+        // Without a reading, take the role and the quorum from DRBD's event stream. If that stream
+        // is not available either, the deadlines stay unchanged.
         if let Some(announced) = cx.host.announced(&service.name) {
-            self.note_demotion(service, announced.primary, announced.quorum);
+            self.infer_unmount_from_demotion(service, announced.primary, announced.quorum);
             self.observation.primary = announced.primary;
-            self.observation.quorum = announced.quorum && self.weak_quorum.is_none();
+            self.observation.quorum = announced.quorum && self.quorum_setting_problem.is_none();
             self.update_deadlines_only(service, cx.now);
         }
     }
 
-    fn reconcile_down(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+    fn reconcile_while_drbd_down(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         let manual = apply_disarmed_mode(service, cx);
-        (self.observation, self.local, self.settled) = Default::default();
+        (self.observation, self.local_state, self.serves_with_quorum) = Default::default();
         service.end_eviction();
-        service.report_down(cx, manual);
+        service.handle_drbd_down(cx, manual);
     }
 
     fn operation_ended(
@@ -137,14 +142,17 @@ impl Engine for QuorumEngine {
         match (ended.operation, ended.result) {
             (Operation::Start { .. }, Ok(_)) => {
                 (self.service_incomplete, self.promotion_refusal) = (false, None);
-                (self.local.claimed, self.local.mounted) = (true, true);
+                (self.local_state.claimed, self.local_state.mounted) = (true, true);
             }
             (Operation::Start { .. }, Err(failure)) => {
                 self.start_failed(service, cx, failure, ended.cancelled)
             }
             (Operation::Stop | Operation::ForceStop | Operation::Switch(_), Ok(_)) => {
-                (self.stopped_by_agent, self.local.mounted, self.switchover) =
-                    (true, false, SwitchoverStage::None);
+                (
+                    self.stopped_by_agent,
+                    self.local_state.mounted,
+                    self.switchover,
+                ) = (true, false, SwitchoverStage::None);
             }
             (Operation::Stop | Operation::ForceStop, Err(failure)) => {
                 self.service_incomplete = true;
@@ -171,12 +179,12 @@ impl Engine for QuorumEngine {
     ) {
         match (job, result) {
             (StoreJob::SyncMode(peer), result) => self
-                .rejoin_queries
+                .disarmed_mode_queries
                 .query_ended(service, cx.now, peer, result),
             (StoreJob::ReadFailedNodes, Ok(Output::FailedNodes(failed))) => {
                 self.failed_nodes = Some(failed)
             }
-            (StoreJob::AskStandby(_), result) => self.target_checked(service, result),
+            (StoreJob::AskStandby(_), result) => self.target_check_ended(service, result),
             (StoreJob::WriteFailedNodes(_), result) => self.failed_nodes_written(service, result),
             _ => {}
         }
@@ -207,12 +215,12 @@ impl Engine for QuorumEngine {
         Ok(())
     }
 
-    fn is_settled(&self) -> bool {
-        self.settled && matches!(self.switchover, SwitchoverStage::None)
+    fn is_running_steadily(&self) -> bool {
+        self.serves_with_quorum && matches!(self.switchover, SwitchoverStage::None)
     }
 
     fn objection_to_target(&self, _: &Service, peer: &str, cause: CauseKind) -> Option<String> {
-        if cause == CauseKind::Stuck && self.peer_in_doubt {
+        if cause == CauseKind::Stuck && self.peer_doubts_its_vote {
             return Some("its quorum vote is not yet sure to count".into());
         }
         self.failed_nodes
@@ -224,7 +232,7 @@ impl Engine for QuorumEngine {
 
     fn switch_over(&mut self, service: &mut Service, cx: &mut Context<'_>, to: &str, cause: Cause) {
         if cause.kind == CauseKind::Stuck {
-            return self.check_target(service, cx, to, cause);
+            return self.ask_if_target_can_take_over(service, cx, to, cause);
         }
         if cause.kind != CauseKind::Container {
             return self.begin_switch(service, cx, to.to_owned(), cause);
@@ -234,7 +242,8 @@ impl Engine for QuorumEngine {
     }
 
     fn yield_to(&mut self, service: &mut Service, cx: &mut Context<'_>, _: &str, _: Cause) {
-        self.yield_until = cx.now + service.automatic().grace + YIELD_TIME;
+        self.leave_store_to_peer_until =
+            cx.now + service.automatic().grace + WAIT_FOR_PEER_TAKEOVER;
     }
 
     fn clear_failed_nodes(&mut self, service: &mut Service, cx: &mut Context<'_>) {
@@ -260,7 +269,7 @@ impl Engine for QuorumEngine {
         }
     }
 
-    fn reload(&mut self, setup: &EngineSetup) -> bool {
+    fn apply_changed_setup(&mut self, setup: &EngineSetup) -> bool {
         let EngineSetup::Quorum(new) = setup else {
             return false;
         };
@@ -270,24 +279,24 @@ impl Engine for QuorumEngine {
 
     fn needs_local_state(&self, service: &Service, now: Duration) -> bool {
         let standby =
-            self.observation.served && !self.observation.left && self.local.command.is_none();
-        let quiet = (self.settled || standby) && !service.schedule.awaits_new_reading();
+            self.observation.served && !self.observation.left && self.local_state.command.is_none();
+        let quiet = (self.serves_with_quorum || standby) && !service.schedule.awaits_new_reading();
         self.has_data && (!quiet || now >= self.local_state_due_at)
     }
 }
 
 impl QuorumEngine {
-    /// Notes that the store is unmounted if this node has become Secondary while it had quorum.
-    /// Only an eviction demotes a mounted store in that case, so the conclusion holds even while
-    /// the local state cannot be read.
-    fn note_demotion(&mut self, service: &Service, primary: bool, quorum: bool) {
+    /// Records the store as unmounted if this node has become Secondary while it kept quorum and no
+    /// eviction was under way. With quorum, only an eviction demotes a mounted store, so the mount
+    /// need not be read to know this.
+    fn infer_unmount_from_demotion(&mut self, service: &Service, primary: bool, quorum: bool) {
         if self.observation.primary
             && self.observation.quorum
             && !primary
             && quorum
             && !service.is_evicting()
         {
-            (self.local.mounted, self.local.claimed) = (false, false);
+            (self.local_state.mounted, self.local_state.claimed) = (false, false);
         }
     }
 }

@@ -44,7 +44,7 @@ impl DrbdReader {
             if schedule.is_due(cx.now) {
                 if schedule.accepts_reading(reading_is_new, reading_age < READING_REUSE_TIME) {
                     store.step(cx, self.last_reading.stores.get(name), reading_age);
-                } else if let Some(waited) = schedule.step_without_reading_due(cx.now) {
+                } else if let Some(waited) = schedule.waited_time_if_step_is_overdue(cx.now) {
                     store.step_without_reading(cx, waited, self.read_error.as_deref());
                 }
             }
@@ -83,8 +83,9 @@ impl DrbdReader {
                 return;
             }
         };
-        // Pausing for twice the duration of the reading leaves most of the CPU to the operations
-        // that cause a storm of DRBD events.
+        // Pause for twice as long as the reading took. Operations cause bursts of DRBD events, each
+        // of which asks for a reading, and readings without a pause would take the CPU from those
+        // operations.
         self.next_read_at = cx.now + (2 * cx.now.saturating_sub(began)).min(MAX_READING_PAUSE);
         if let Some(modes) = reading.modes.take() {
             cx.node.modes = modes;

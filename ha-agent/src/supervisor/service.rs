@@ -43,7 +43,7 @@ use schedule::Schedule;
 const DRBD_UP_RETRY_DELAY: Duration = Duration::from_secs(20);
 
 /// A store whose starts and stops have failed for this long is stuck.
-const STUCK_AFTER: Duration = Duration::from_secs(60);
+const FAILURE_TIME_UNTIL_STUCK: Duration = Duration::from_secs(60);
 
 /// The pause before a stop that is about to miss the end of the lease is retried.
 const URGENT_STOP_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -81,7 +81,7 @@ pub(super) struct Service {
     /// The agent should bring the DRBD resource up if it is not configured in the kernel.
     pub(super) wants_drbd_up: bool,
     /// Containers were killed at a deadline since the last start.
-    pub(super) silenced: bool,
+    pub(super) containers_killed: bool,
     /// The `isolate` and `silence` deadlines, in that order, for which the host has confirmed that
     /// no container answers.
     confirmed_deadlines: [Option<Duration>; 2],
@@ -93,8 +93,8 @@ pub(super) struct Service {
     pub(super) switchover_error: Option<String>,
     /// Why the store is stuck, so that only a forced stop or an eviction can free it.
     pub(super) stuck_reason: Option<String>,
-    /// The recovery ladder has taken over from the engine.
-    pub(super) escalated: bool,
+    /// The store is stuck, and the recovery ladder is freeing it by a forced stop or an eviction.
+    pub(super) forced_recovery_active: bool,
     /// The agent is about to exit, and starts nothing more.
     pub(super) exiting: bool,
     /// A job that drops a DRBD connection is running.
@@ -115,16 +115,16 @@ pub(super) struct Service {
     pub(super) last_active_peer: Option<String>,
     pub(super) lock_wait: Option<LockWait>,
     eviction: Eviction,
-    /// Until when the running forced stop gets to make blocked I/O fail, before an eviction does.
+    /// When the store is evicted if the running forced stop has not yet made its blocked I/O fail.
     forced_stop_io_deadline: Duration,
     running_operation: Option<(JobId, Operation)>,
     cancelled: bool,
     downtime: DowntimeTimer,
-    failing_since: Option<Duration>,
+    start_or_stop_failing_since: Option<Duration>,
     retry_at: Duration,
-    up_retry_at: Duration,
+    drbd_up_retry_at: Duration,
     /// When the last attempt to bring DRBD up ended, if it failed.
-    pub(super) up_failed_at: Option<Duration>,
+    pub(super) drbd_up_failed_at: Option<Duration>,
     /// The earliest time at which missed heartbeats may reset a connection again.
     next_heartbeat_reset_at: Duration,
 }
@@ -145,13 +145,13 @@ impl Service {
             drbd: None,
             primary: setup.claimed,
             wants_drbd_up: !setup.handed_back,
-            silenced: false,
+            containers_killed: false,
             confirmed_deadlines: [None; 2],
             heartbeats_missing_since: BTreeMap::new(),
             degraded_reason: None,
             switchover_error: None,
             stuck_reason: None,
-            escalated: false,
+            forced_recovery_active: false,
             exiting: false,
             disconnecting: false,
             disk_marker: DiskMarker::new(setup.disk_failed),
@@ -167,10 +167,10 @@ impl Service {
             running_operation: None,
             cancelled: false,
             downtime: DowntimeTimer::default(),
-            failing_since: None,
+            start_or_stop_failing_since: None,
             retry_at: Duration::ZERO,
-            up_retry_at: Duration::ZERO,
-            up_failed_at: None,
+            drbd_up_retry_at: Duration::ZERO,
+            drbd_up_failed_at: None,
             next_heartbeat_reset_at: Duration::ZERO,
         };
         service.apply_setup(setup, me);
@@ -189,12 +189,12 @@ impl Service {
         self.links =
             (self.resource.has_data(me) && self.automatic().failed_probes > 0).then(BTreeSet::new);
         self.networks.clear();
-        self.use_links(links);
+        self.set_container_links(links);
         self.status.placement = Some(setup.digest.clone());
         self.schedule.invalidate_readings();
     }
 
-    pub(super) fn use_links(&mut self, new: BTreeSet<String>) {
+    pub(super) fn set_container_links(&mut self, new: BTreeSet<String>) {
         if let Some(links) = &mut self.links {
             self.networks = self.resource.client_networks_with(&new);
             *links = new;
@@ -213,12 +213,12 @@ impl Service {
     }
 
     /// Whether a move for `cause` must happen even if the store cannot be stopped cleanly.
-    pub(super) fn must_move(&self, cx: &Context<'_>, cause: CauseKind) -> bool {
+    pub(super) fn must_move_even_by_force(&self, cx: &Context<'_>, cause: CauseKind) -> bool {
         let is_failing = self.status.ready.values().any(|ready| !ready)
             || cx
                 .node
                 .networks
-                .lasting_fault(cx.now, &self.networks)
+                .persistent_network_fault(cx.now, &self.networks)
                 .is_some();
         cause.is_outage()
             || cause == CauseKind::Container
@@ -257,7 +257,7 @@ impl Service {
     }
 
     pub(super) fn may_start(&self, now: Duration) -> bool {
-        self.may_stop(now) && !self.escalated && !self.exiting && !self.is_evicting()
+        self.may_stop(now) && !self.forced_recovery_active && !self.exiting && !self.is_evicting()
     }
 
     pub(super) fn retry_later(&mut self, now: Duration) {
@@ -271,7 +271,7 @@ impl Service {
 
     /// Shortens the pause after a failed stop. Silencing the containers ends whatever has kept the
     /// store busy, so the next stop can follow almost at once.
-    pub(super) fn retry_soon(&mut self, now: Duration) {
+    pub(super) fn retry_stop_soon(&mut self, now: Duration) {
         if !self.is_evicted() {
             self.retry_at = now + URGENT_STOP_RETRY_DELAY;
         }
@@ -308,9 +308,10 @@ impl Service {
         self.primary && self.drbd.as_deref().is_some_and(is_blocked)
     }
 
-    /// Makes way for an urgent stop. An operation that waits for suspended I/O would otherwise keep
-    /// the store's lock until the watchdog resets the node.
-    pub(super) fn unblock_stop(&mut self, cx: &mut Context<'_>) {
+    /// Evicts a store that must stop at once but whose I/O is blocked, unless a forced stop still
+    /// has time to make that I/O fail. An operation that waits for the I/O would otherwise keep the
+    /// store's lock until the watchdog resets the node.
+    pub(super) fn evict_if_io_blocks_stop(&mut self, cx: &mut Context<'_>) {
         self.schedule.wake_at(cx.now, self.retry_at);
         let has_failed_io = self.drbd.as_deref().is_some_and(Drbd::fails_all_io);
         if self.is_io_blocked() && (has_failed_io || cx.now >= self.forced_stop_io_deadline) {
@@ -325,7 +326,7 @@ impl Service {
         reason: Option<String>,
     ) {
         if matches!(operation, Operation::Start { .. }) {
-            self.silenced = false;
+            self.containers_killed = false;
             self.downtime.begin_start(cx.now);
             self.status.set_state(AgentState::Starting, "starting");
         }
@@ -370,7 +371,7 @@ impl Service {
         }
         self.status
             .set_state(AgentState::Stopping, format!("stepping down: {why}"));
-        let forced = forced || self.escalated || self.is_evicting();
+        let forced = forced || self.forced_recovery_active || self.is_evicting();
         // A forced stop may take the DRBD resource down, so the agent must bring it up again
         // afterwards.
         self.wants_drbd_up |= forced;
@@ -392,7 +393,7 @@ impl Service {
             cx.node.start_slots.release(&self.name);
         }
         if operation == Operation::Up {
-            self.up_failed_at = result.is_err().then_some(cx.now);
+            self.drbd_up_failed_at = result.is_err().then_some(cx.now);
         }
         match (&operation, &result) {
             (Operation::Up, Ok(_)) => self.wants_drbd_up = false,
@@ -409,8 +410,8 @@ impl Service {
         if kind == Some(FailureKind::NotBegun) && !self.cancelled {
             self.submit(cx, StoreJob::InterruptCommand { only_hung: true });
         }
-        // An operation is refused before it takes the store's lock, so a refusal does not show that
-        // the lock is free.
+        // The wait for the store's lock ends only if this operation has held the lock. An operation
+        // is refused before it takes the lock, so a refusal does not show that the lock is free.
         let had_lock = !matches!(kind, Some(FailureKind::NotBegun | FailureKind::Refused));
         self.lock_wait
             .take_if(|_| had_lock && operation != Operation::Examine);
@@ -424,16 +425,16 @@ impl Service {
         }
     }
 
-    /// Notes that a start or a necessary stop has failed. After [`STUCK_AFTER`] of failures, the
-    /// store counts as stuck.
+    /// Notes that a start or a necessary stop has failed. After [`FAILURE_TIME_UNTIL_STUCK`] of
+    /// failures, the store counts as stuck.
     pub(super) fn note_start_or_stop_failure(&mut self, now: Duration, why: &str) {
-        if now >= *self.failing_since.get_or_insert(now) + STUCK_AFTER {
+        if now >= *self.start_or_stop_failing_since.get_or_insert(now) + FAILURE_TIME_UNTIL_STUCK {
             self.stuck_reason.get_or_insert_with(|| why.to_owned());
         }
     }
 
     pub(super) fn clear_stuck(&mut self) {
-        (self.stuck_reason, self.failing_since) = (None, None);
+        (self.stuck_reason, self.start_or_stop_failing_since) = (None, None);
     }
 
     pub(super) fn start_failed(&mut self, now: Duration, why: String) {
@@ -441,18 +442,22 @@ impl Service {
         self.status.failed_starts += 1;
     }
 
-    /// Counts a failover, once for each `attempt`. Returns `false` if it exceeds the limit.
+    /// Counts a failover towards the hourly limit. Calls with the same `attempt` id count only
+    /// once. Returns `false` if the failover would exceed the limit.
     pub(super) fn count_failover(&mut self, cx: &mut Context<'_>, attempt: &str) -> bool {
         let limit = self.automatic().takeovers;
-        let allowed = self
-            .flap_guard
-            .may_take_over(attempt, cx.now, cx.host.wall_clock(), limit);
+        let allowed = self.flap_guard.count_failover_within_limit(
+            attempt,
+            cx.now,
+            cx.host.wall_clock(),
+            limit,
+        );
         self.save_flap_counts(cx);
         allowed
     }
 
     pub(super) fn save_flap_counts(&mut self, cx: &mut Context<'_>) {
-        if let Some(counts) = self.flap_guard.take_unsaved() {
+        if let Some(counts) = self.flap_guard.take_unsaved_counts() {
             self.submit(cx, StoreJob::Save(StateFile::Flaps(counts)));
         }
     }
@@ -464,16 +469,17 @@ impl Service {
         }
     }
 
-    /// Configures and connects the resource.
-    pub(super) fn bring_up(&mut self, cx: &mut Context<'_>) {
-        if self.is_idle() && !self.exiting && cx.now >= self.up_retry_at {
-            self.up_retry_at = cx.now + DRBD_UP_RETRY_DELAY;
+    /// Begins the operation that configures and connects the DRBD resource, unless the service is
+    /// busy, the agent is exiting or the last attempt was too recent.
+    pub(super) fn bring_drbd_up(&mut self, cx: &mut Context<'_>) {
+        if self.is_idle() && !self.exiting && cx.now >= self.drbd_up_retry_at {
+            self.drbd_up_retry_at = cx.now + DRBD_UP_RETRY_DELAY;
             self.begin_operation(cx, Operation::Up, None);
         }
     }
 
     /// Handles a resource that is not configured in the kernel.
-    pub(super) fn report_down(&mut self, cx: &mut Context<'_>, manual: bool) {
+    pub(super) fn handle_drbd_down(&mut self, cx: &mut Context<'_>, manual: bool) {
         self.clear_deadlines();
         self.status.served_by = None;
         if let Some(disarmed) = self.status.disarmed.as_ref().filter(|_| manual) {
@@ -481,7 +487,7 @@ impl Service {
         } else if self.wants_drbd_up {
             self.status
                 .set_state(AgentState::Configuring, "bringing DRBD up");
-            self.bring_up(cx);
+            self.bring_drbd_up(cx);
         } else if self.is_idle() {
             let text = format!("DRBD is down; run `failover up {}`", self.name);
             self.status.set_state(AgentState::Down, text);

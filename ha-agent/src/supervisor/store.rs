@@ -39,7 +39,7 @@ use ladder::RecoveryLadder;
 use relocation::Relocation;
 
 /// How long DRBD may be unreadable before the status says so.
-const UNREADABLE_AFTER: Duration = Duration::from_secs(5);
+const REPORT_DRBD_UNREADABLE_AFTER: Duration = Duration::from_secs(5);
 
 /// How long a store may take to move when the agent stops. The systemd unit's stop timeout is
 /// longer.
@@ -50,15 +50,15 @@ pub(super) struct Store {
     engine: Box<dyn Engine>,
     health: Health,
     relocation: Relocation,
-    ladder: RecoveryLadder,
-    handshake: BitmapExchangeWatch,
-    drain_until: Option<Duration>,
+    recovery_ladder: RecoveryLadder,
+    bitmap_exchange_watch: BitmapExchangeWatch,
+    drain_deadline: Option<Duration>,
     /// The active peer that this standby has noted in its ledger.
     recorded_owner: Option<String>,
     record_owner_retry_at: Duration,
     published_status: ResourceStatus,
     /// The deadlines that were last passed to the host.
-    host_deadlines: Option<Deadlines>,
+    deadlines_sent_to_host: Option<Deadlines>,
 }
 
 impl Store {
@@ -75,23 +75,24 @@ impl Store {
             engine,
             health: Health::new(index),
             relocation: Relocation::new(&service),
-            ladder: RecoveryLadder::default(),
-            handshake: BitmapExchangeWatch::default(),
-            drain_until: None,
+            recovery_ladder: RecoveryLadder::default(),
+            bitmap_exchange_watch: BitmapExchangeWatch::default(),
+            drain_deadline: None,
             recorded_owner: None,
             record_owner_retry_at: Duration::ZERO,
             published_status: service.status.clone(),
-            host_deadlines: None,
+            deadlines_sent_to_host: None,
             service,
         }
     }
 
-    pub(super) fn reload(&mut self, cx: &mut Context<'_>, setup: &StoreSetup) -> bool {
+    pub(super) fn apply_changed_setup(&mut self, cx: &mut Context<'_>, setup: &StoreSetup) -> bool {
         let (old, new) = (&self.service.resource, &setup.resource);
-        // With another mount point or lxcpath, the running containers could no longer be found.
+        // A new mount point or lxcpath is refused while this node is Primary, because the agent
+        // could no longer find the running containers.
         let paths_changed =
             self.service.primary && (old.mount != new.mount || old.lxcpath != new.lxcpath);
-        if paths_changed || !self.engine.reload(&setup.engine) {
+        if paths_changed || !self.engine.apply_changed_setup(&setup.engine) {
             return false;
         }
         self.service.setup_fault.clone_from(&setup.fault);
@@ -107,7 +108,7 @@ impl Store {
 
     /// Releases the store's deadlines and its place in the etcd session. Returns `false`, and
     /// releases nothing, while an operation runs or the agent is responsible for active containers.
-    pub(super) fn retire(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(super) fn release_if_removable(&mut self, cx: &mut Context<'_>) -> bool {
         let service = &self.service;
         let is_serving = service.primary && !service.resource.containers.is_empty();
         if !service.is_idle() || (is_serving && service.status.decides) {
@@ -140,7 +141,7 @@ impl Store {
                 service.wants_drbd_up &= !service.is_idle();
                 self.engine.reconcile(service, cx, reading, reading_age);
             }
-            None => self.engine.reconcile_down(service, cx),
+            None => self.engine.reconcile_while_drbd_down(service, cx),
         }
         self.recover(cx);
         self.record_owner(cx);
@@ -157,11 +158,11 @@ impl Store {
             self.set_role(announced.primary);
         }
         self.engine.reconcile_without_reading(&mut self.service, cx);
-        if waited >= UNREADABLE_AFTER {
+        if waited >= REPORT_DRBD_UNREADABLE_AFTER {
             let why = error.unwrap_or("DRBD does not report its state");
             self.service.status.set_state(AgentState::Unknown, why);
         }
-        if self.is_monitored() {
+        if self.runs_health_probes() {
             self.health.watch_storage(&mut self.service, cx);
         }
         self.end_step(cx);
@@ -182,14 +183,14 @@ impl Store {
         self.service.status.decides && self.service.status.disarmed.is_none()
     }
 
-    fn is_monitored(&self) -> bool {
+    fn runs_health_probes(&self) -> bool {
         self.is_armed() && self.service.automatic().failed_probes > 0
     }
 
     /// Runs the first rungs of the recovery ladder: detach a disk, restart a container, switch
     /// over.
     fn recover(&mut self, cx: &mut Context<'_>) {
-        let (armed, monitored) = (self.is_armed(), self.is_monitored());
+        let (armed, monitored) = (self.is_armed(), self.runs_health_probes());
         let (service, engine) = (&mut self.service, &mut *self.engine);
         if monitored {
             self.health.watch_storage(service, cx);
@@ -197,12 +198,12 @@ impl Store {
             service.status.ready.clear();
         }
         if armed {
-            self.handshake.watch(service, cx);
+            self.bitmap_exchange_watch.watch(service, cx);
         }
         let settled = armed
-            && engine.is_settled()
+            && engine.is_running_steadily()
             && service.is_idle()
-            && !service.escalated
+            && !service.forced_recovery_active
             && !service.is_evicting()
             && cx.node.stop_reason.is_none();
         if settled && monitored {
@@ -250,11 +251,11 @@ impl Store {
 
     fn end_step(&mut self, cx: &mut Context<'_>) {
         let service = &mut self.service;
-        self.ladder.step(service, &mut *self.engine, cx);
+        self.recovery_ladder.step(service, &mut *self.engine, cx);
         service.continue_eviction(cx);
         if let Some(reason) = cx.node.stop_reason.filter(|_| !service.exiting) {
             service.exiting = reason == StopReason::Restart
-                || cx.now >= *self.drain_until.get_or_insert(cx.now + DRAIN_TIMEOUT)
+                || cx.now >= *self.drain_deadline.get_or_insert(cx.now + DRAIN_TIMEOUT)
                 || self.engine.drain(service, cx, reason);
         }
         self.engine.finish_step(service, cx);
@@ -263,16 +264,16 @@ impl Store {
         service.report_heartbeats(cx, |peer| runs[peer]);
         service.save_flap_counts(cx);
         if service.deadlines.silence == Some(Duration::ZERO) {
-            service.unblock_stop(cx);
+            service.evict_if_io_blocks_stop(cx);
         }
         let mut deadlines = service.deadlines;
-        if service.escalated || service.is_evicting() {
+        if service.forced_recovery_active || service.is_evicting() {
             deadlines.silence = Some(Duration::ZERO);
         }
         deadlines.reset.take_if(|_| service.is_evicted());
         deadlines.lacks_etcd = service.status.engine.is_some();
         deadlines.needs_standby = service.needs_standby(cx.me());
-        if self.host_deadlines.replace(deadlines) != Some(deadlines) {
+        if self.deadlines_sent_to_host.replace(deadlines) != Some(deadlines) {
             cx.host.set_deadlines(&service.name, deadlines);
         }
         self.publish(cx);
@@ -387,7 +388,7 @@ impl Store {
         ) {
             service.flap_guard.resume();
             service.degraded_reason = None;
-            self.health.reset_with_backoff();
+            self.health.reset_including_backoff();
             self.relocation.retry_now();
             self.engine.clear_failed_nodes(service, cx);
         }

@@ -2,8 +2,8 @@
 //!
 //! The state machine assumes that every action that it returns is carried out.
 //! [`EtcdEngine::decide`] therefore polls a copy, and keeps the copy only if
-//! [`EtcdEngine::is_ready_for`] allows the action. Otherwise the state machine could believe, for
-//! example, that a service has started which has not.
+//! [`EtcdEngine::can_perform_action`] allows the action. Otherwise the state machine could believe,
+//! for example, that a service has started which has not.
 //!
 //! While a promotion or a resume-io is running, only the lease is renewed. A resume-io releases all
 //! suspended writes, so a peer that was recorded as current before it ended could lack acknowledged
@@ -23,14 +23,14 @@ use crate::supervisor::node::{Context, EtcdRequester};
 use crate::supervisor::service::Service;
 
 /// How often a node that is not recorded as up to date reports the end of its resync again.
-const RESYNC_REMINDER_INTERVAL: Duration = Duration::from_secs(15);
+const RESYNC_END_REPORT_INTERVAL: Duration = Duration::from_secs(15);
 
 impl EtcdEngine {
     pub(super) fn decide(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         if self
-            .seen_record()
+            .state_machine_record()
             .is_some_and(|seen| seen.record.owner != self.setup.me)
-            && self.moving_to().is_some()
+            && self.switchover_target().is_some()
         {
             self.switchover = Switchover::None;
         }
@@ -38,7 +38,9 @@ impl EtcdEngine {
         if self.resuming_io || service.operation() == Some(&Operation::Promote) {
             return self.renew_lease_only(service, cx);
         }
-        // Poll a copy, which replaces the state machine only if its action can be carried out now.
+        // The state machine assumes that its actions are carried out, so a clone of it is polled.
+        // The clone replaces the original only if the action that it returns can be carried out
+        // now.
         let Some(mut machine) = self.state_machine.clone() else {
             return;
         };
@@ -49,21 +51,25 @@ impl EtcdEngine {
         {
             return self.renew_lease_only(service, cx);
         }
-        if let Some(to) = self.moving_to() {
+        if let Some(to) = self.switchover_target() {
             machine.hand_over(to);
         }
-        machine.set_notices_loss(self.timing.notices_loss.map(|loss| loss + self.reading_lag));
+        machine.set_notices_loss(
+            self.timing
+                .notices_loss
+                .map(|loss| loss + self.excess_reading_age),
+        );
         machine.set_outdated(self.outdated_nodes);
         self.report_client_leases(&mut machine, service, cx);
         let action = machine.poll(cx.now, &self.view);
-        if !self.is_ready_for(service, cx, action) {
+        if !self.can_perform_action(service, cx, action) {
             return self.renew_lease_only(service, cx);
         }
         service.schedule.wake_at(cx.now, machine.next_poll(cx.now));
         self.state_machine = Some(machine);
         self.perform_action(service, cx, action);
         if let Action::Wait(why) = action {
-            self.handle_wait(service, cx, why);
+            self.handle_wait_action(service, cx, why);
         }
     }
 
@@ -73,9 +79,10 @@ impl EtcdEngine {
             self.report_client_leases(&mut machine, service, cx);
             self.state_machine = Some(machine);
         }
-        // DRBD's events show a failed disk or a lost peer. Rule 7 must remove that node from the
-        // record's current nodes now, and cannot wait for a reading.
-        if let Some(current) = self.seen_record().map(|seen| seen.record.current)
+        // If DRBD's events show a failed local disk or a lost peer, the affected node must be
+        // removed from the record's current nodes at once (rule 7 of `ha-arbiter`). The state
+        // machine is therefore polled without waiting for a reading of DRBD.
+        if let Some(current) = self.state_machine_record().map(|seen| seen.record.current)
             && let Some(events) = cx
                 .host
                 .announced(&service.name)
@@ -86,7 +93,9 @@ impl EtcdEngine {
             && !self.resuming_io
             && let Some(machine) = &mut self.state_machine
         {
-            // The next reading adds the healthy peers again, and continues a switchover.
+            // The events do not say which peer was lost, so with a good local disk only this node
+            // counts as having all writes. The next reading of DRBD adds the healthy peers again,
+            // and continues any switchover.
             let clean = if events.disks_usable {
                 Nodes::only(me)
             } else {
@@ -120,34 +129,36 @@ impl EtcdEngine {
         }
     }
 
-    fn is_ready_for(
+    fn can_perform_action(
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
         action: Action,
     ) -> bool {
         let takes_over = self
-            .seen_record()
+            .state_machine_record()
             .is_some_and(|seen| seen.record.owner != self.setup.me);
         let revision_is_saved = cx.now >= self.revision_save_deadline;
         match action {
-            // These checks come before this node takes the record. If one fails, the former owner
-            // keeps the record and can still return.
+            // Check that this node could start the store before it takes the record from another
+            // owner. If a check fails, that owner keeps the record and can still resume the
+            // service.
             Action::Ask(_, Request::Acquire(swap)) if takes_over => {
                 !service.exiting
-                    && !self.gives_head_start(service, cx.now)
-                    && self.why_not_active(service, cx).is_none()
-                    && self.can_start(service, cx)
+                    && !self.delays_takeover_for_owner(service, cx.now)
+                    && self.why_must_not_become_active(service, cx).is_none()
+                    && self.passes_start_checks(service, cx)
                     && service.count_failover(cx, &swap.record.epoch.to_string())
             }
             Action::Ask(_, Request::MarkOutdated(_)) if self.view.frozen => {
-                cx.now >= self.may_outdate_at
+                cx.now >= self.may_outdate_peer_at
                     && self.fence_handlers.is_empty()
-                    && self.decide_outdating(service, cx) == OutdatingDecision::Allowed
+                    && self.decide_whether_to_outdate_peer(service, cx)
+                        == OutdatingDecision::Allowed
             }
             Action::Serve => revision_is_saved && service.may_start(cx.now),
-            // Resuming I/O begins a new data generation. On a store that is being given up, that
-            // could end in a split brain.
+            // I/O is not resumed during an eviction or a forced stop. Resuming begins a new DRBD
+            // data generation, which could end in a split brain when the peer takes over.
             Action::ResumeIo => {
                 revision_is_saved
                     && !service.is_evicting()
@@ -159,17 +170,18 @@ impl EtcdEngine {
 
     /// Whether the flap guard allows a start and the state directory could record it. An unwritable
     /// state directory counts as a failed start, before DRBD's role has changed.
-    fn can_start(&mut self, service: &mut Service, cx: &mut Context<'_>) -> bool {
-        if service.flap_guard.pause_reason(cx.now).is_some() || !self.state_dir.refresh(service, cx)
+    fn passes_start_checks(&mut self, service: &mut Service, cx: &mut Context<'_>) -> bool {
+        if service.flap_guard.pause_reason(cx.now).is_some()
+            || !self.state_dir_check.is_fresh_or_rerun(service, cx)
         {
             return false;
         }
-        if let Some(why) = &self.state_dir.error {
+        if let Some(why) = &self.state_dir_check.error {
             cx.node.start_slots.release(&service.name);
             service.start_failed(cx.now, why.clone());
             service.schedule.wake();
         }
-        self.state_dir.error.is_none()
+        self.state_dir_check.error.is_none()
     }
 
     fn perform_action(&mut self, service: &mut Service, cx: &mut Context<'_>, action: Action) {
@@ -177,7 +189,7 @@ impl EtcdEngine {
             .drbd
             .as_deref()
             .is_some_and(facts::Drbd::cannot_write);
-        let owner = self.seen_record().map(|seen| seen.record.owner);
+        let owner = self.state_machine_record().map(|seen| seen.record.owner);
         let former = owner.filter(|owner| *owner != self.setup.me);
         self.stop_urgency = match action {
             Action::LetGo(Refused::NotOwner) if former.is_none() => StopUrgency::None,
@@ -189,7 +201,7 @@ impl EtcdEngine {
             Action::Wait(_) => {}
             Action::Ask(ticket, request) => {
                 if let (Request::Acquire(swap), Some(former)) = (request, former) {
-                    self.taken_from = Some((former, swap.record.epoch));
+                    self.former_owner_and_epoch = Some((former, swap.record.epoch));
                 }
                 cx.host.crash_point("ask", request_name(&request));
                 self.ask_etcd(
@@ -201,11 +213,11 @@ impl EtcdEngine {
             }
             Action::Promote => {
                 service.status.why = None;
-                // The start slot is taken before `can_start`, so that queued stores do not keep
-                // testing the state directory.
+                // Take one of the node's limited start slots first, so that stores that wait for a
+                // slot do not keep testing the state directory in `passes_start_checks`.
                 if service.may_start(cx.now)
                     && cx.take_start_slot(&service.name)
-                    && self.can_start(service, cx)
+                    && self.passes_start_checks(service, cx)
                 {
                     service.status.set_state(AgentState::Starting, "promoting");
                     service.begin_operation(cx, Operation::Promote, None);
@@ -213,16 +225,20 @@ impl EtcdEngine {
             }
             Action::Serve => {
                 self.note_unfenced_owner(service, cx.now);
-                (self.phase, self.taken_from) = (ServicePhase::Starting, None);
-                let (failover, evidence) = (service.failover_reason(), self.describe_evidence());
-                let epoch = self.seen_record().map_or(0, |seen| seen.record.epoch);
+                (self.phase, self.former_owner_and_epoch) = (ServicePhase::Starting, None);
+                let (failover, evidence) =
+                    (service.failover_reason(), self.describe_off_evidence());
+                let epoch = self
+                    .state_machine_record()
+                    .map_or(0, |seen| seen.record.epoch);
                 let is_switchover_to_me = |reply: &SwitchoverReply| {
                     reply.to.as_deref() == Some(cx.me())
                         && reply.why.is_none()
                         && reply.epoch == epoch.checked_sub(1)
                 };
-                // A requested start may fail and so return the store to the former node, which is
-                // wrong if that node had a fault.
+                // A start that is marked `requested` is allowed to fail, which returns the store to
+                // the previously active node. The mark is therefore set only if no peer has
+                // reported a fault.
                 let is_healthy = self.peer_fault.is_none()
                     && self.notes.failed_nodes.keys().all(|node| node == cx.me());
                 let start = Operation::Start {
@@ -248,14 +264,15 @@ impl EtcdEngine {
                 service.submit(cx, StoreJob::ResumeIo);
             }
             Action::LetGo(_) if self.resuming_io => {}
-            // The recovery ladder stops a stuck store, on which a clean stop would hang.
+            // Begin no stop if the store is stuck and its last operation has hung, because a clean
+            // stop would hang too. The recovery ladder frees such a store by force.
             Action::LetGo(_)
                 if self.stop_urgency == StopUrgency::None
                     && service.stuck_reason.is_some()
                     && service.last_operation_hung => {}
             Action::LetGo(why) => {
                 let forced = self.stop_urgency != StopUrgency::None || cannot_write;
-                let why = match self.moving_to() {
+                let why = match self.switchover_target() {
                     Some(to) => format!("switchover to {}", self.node_name(to)),
                     None => why.meaning().to_owned(),
                 };
@@ -265,19 +282,27 @@ impl EtcdEngine {
         }
     }
 
-    fn handle_wait(&mut self, service: &mut Service, cx: &mut Context<'_>, why: Option<Refused>) {
+    fn handle_wait_action(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        why: Option<Refused>,
+    ) {
         // The containers were killed at a deadline, but this node has kept the store after all, so
         // the service must be started again.
-        if self.phase == ServicePhase::Running && service.silenced && service.may_start(cx.now) {
+        if self.phase == ServicePhase::Running
+            && service.containers_killed
+            && service.may_start(cx.now)
+        {
             return self.restart_state_machine(service);
         }
         self.use_fence_device(service, cx, why);
-        let moving = self.moving_to().is_some();
+        let moving = self.switchover_target().is_some();
         if why != Some(Refused::NoAnswer) {
             service.status.why = why.map(|why| why.as_str().to_owned());
         }
         let owner_is_lost = self
-            .seen_record()
+            .state_machine_record()
             .is_some_and(|seen| !self.view.connected.contains(seen.record.owner));
         let status = &mut service.status;
         match (why, status.served_by.clone()) {
@@ -288,7 +313,9 @@ impl EtcdEngine {
             _ if moving && self.phase == ServicePhase::Running => {}
             _ if moving => status.set_state(AgentState::SwitchingOver, "switching over"),
             (None, _) if self.phase == ServicePhase::Running => service.report_running(),
-            (Some(Refused::NoAnswer), _) if self.is_settled_here() => service.report_running(),
+            (Some(Refused::NoAnswer), _) if self.runs_as_writable_owner() => {
+                service.report_running()
+            }
             (Some(Refused::NoAnswer), _) => {}
             (Some(Refused::LeaseHeld | Refused::PeerPrimary) | None, Some(node)) => {
                 status.set_standby(&node)
@@ -308,13 +335,13 @@ impl EtcdEngine {
         }
     }
 
-    fn is_settled_here(&self) -> bool {
+    fn runs_as_writable_owner(&self) -> bool {
         self.phase == ServicePhase::Running && self.is_owner() && !self.view.frozen
     }
 
     /// Reports the end of a resync again while this node is connected but not recorded as current.
     /// The owner records it as current only when the owner's DRBD knows that the resync has ended.
-    pub(super) fn remind_sync_source(
+    pub(super) fn repeat_resync_end_report(
         &mut self,
         service: &Service,
         cx: &mut Context<'_>,
@@ -324,13 +351,13 @@ impl EtcdEngine {
             .record
             .is_some_and(|seen| !seen.record.current.contains(self.setup.me));
         if !left_out || !drbd.connected() {
-            self.resync_reminder_at = None;
+            self.next_resync_end_report_at = None;
         } else if cx.now
             >= *self
-                .resync_reminder_at
-                .get_or_insert(cx.now + RESYNC_REMINDER_INTERVAL)
+                .next_resync_end_report_at
+                .get_or_insert(cx.now + RESYNC_END_REPORT_INTERVAL)
         {
-            self.resync_reminder_at = None;
+            self.next_resync_end_report_at = None;
             service.submit(cx, StoreJob::ReportResyncEnd);
         }
     }

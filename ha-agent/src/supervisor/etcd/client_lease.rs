@@ -18,38 +18,41 @@ use crate::supervisor::service::Service;
 /// How long before the end of the client lease the containers leave the network.
 const ISOLATION_LEAD_TIME: Duration = Duration::from_secs(1);
 
-/// The longest head start that the owner gets after an outage of etcd. Both nodes reach etcd again
-/// within this time of each other.
-const LONGEST_HEAD_START: Duration = Duration::from_secs(7);
+/// After an outage of etcd, a standby delays its takeover by at most this time, so that the owner
+/// can renew its lease first. Both nodes reach etcd again within this time of each other.
+const MAX_OWNER_HEAD_START: Duration = Duration::from_secs(7);
 
-/// When etcd last answered, and until when the owner has a head start after etcd's last outage.
+/// When etcd last answered, and until when a takeover is delayed after an outage of etcd so that
+/// the owner can renew its lease first.
 #[derive(Default)]
 pub(super) struct EtcdReachability {
     answered_at: Option<Duration>,
-    head_start_until: Duration,
+    owner_head_start_until: Duration,
 }
 
 impl EtcdReachability {
     pub(super) fn note_answer(&mut self, now: Duration, timing: &Config) {
         let gap = now.saturating_sub(self.answered_at.replace(now).unwrap_or(now));
-        // A slow etcd leaves a short gap before every answer. Soon after a head start, only a
-        // longer gap earns another, or a takeover could be put off for ever.
-        let is_recent = !self.head_start_until.is_zero()
-            && now < self.head_start_until + 2 * LONGEST_HEAD_START;
+        // A gap between etcd's answers counts as an outage, which delays a takeover to give the
+        // owner a head start. A slow etcd leaves a short gap before every answer, and could delay
+        // the takeover for ever. Soon after a head start, only a longer gap therefore counts.
+        let is_recent = !self.owner_head_start_until.is_zero()
+            && now < self.owner_head_start_until + 2 * MAX_OWNER_HEAD_START;
         let allowance = if is_recent {
             timing.patience
         } else {
             Duration::ZERO
         };
         if gap > timing.renew + allowance + MAX_READING_INTERVAL {
-            self.head_start_until = (now + gap.min(LONGEST_HEAD_START)).max(self.head_start_until);
+            self.owner_head_start_until =
+                (now + gap.min(MAX_OWNER_HEAD_START)).max(self.owner_head_start_until);
         }
     }
 
     /// Whether etcd has returned so recently that the peer may not have reached it yet, or may not
     /// have updated its notes.
-    pub(super) fn has_just_returned(&self, now: Duration) -> bool {
-        now < self.head_start_until
+    pub(super) fn etcd_has_just_recovered(&self, now: Duration) -> bool {
+        now < self.owner_head_start_until
     }
 }
 
@@ -57,11 +60,13 @@ impl EtcdEngine {
     /// The configured client lease, if this node can keep it without interrupting a healthy service.
     pub(super) fn offered_client_lease(&self, service: &Service) -> Option<Duration> {
         let (length, timing) = (service.automatic().client_lease, &self.timing);
-        // While etcd is down, the DRBD connection alone must renew the client lease in time.
+        // The client lease must be long enough for the DRBD connection alone to renew it while etcd
+        // is down, and must end early enough to leave time for a stop within the etcd lease.
         let fits = timing.notices_loss? + 2 * MAX_READING_INTERVAL + ISOLATION_LEAD_TIME <= length
             && length + timing.stop + timing.margin <= timing.lease;
-        // A `deactivate` hook takes something off the network that is outside the containers, so
-        // isolating the containers would not keep the promise.
+        // The client lease promises that this node stops answering clients. A store with a
+        // `deactivate` hook offers none, because the hook controls something outside the
+        // containers, which isolating the containers would leave on the network.
         let has_hook = service.resource.hooks.deactivate.is_some();
         (fits && service.peers.len() == 1 && !has_hook).then_some(length)
     }
@@ -105,9 +110,11 @@ impl EtcdEngine {
         service: &Service,
         cx: &mut Context<'_>,
     ) {
-        // This node may wait in isolation only if the service can continue afterwards. Killed
-        // containers cannot, and once the agent has exited nothing would reconnect isolated ones.
-        let may_wait = !service.silenced && !self.draining;
+        // When its client lease ends, this node may keep the store with the containers off the
+        // network, but only if they can serve again later. That rules out containers that were
+        // killed, and an agent that is stopping, because nothing would reconnect them after its
+        // exit.
+        let may_wait = !service.containers_killed && !self.draining;
         machine.set_leaves_network(may_wait && self.isolation_deadline(service).is_some());
         let session = cx.session(self.setup.session);
         let silence = || {
@@ -127,7 +134,7 @@ impl EtcdEngine {
 
     /// Reads etcd again after this node has taken the record. Only such a read is sure to show the
     /// former owner's last renewal, from which its client lease counts.
-    pub(super) fn read_after_takeover(
+    pub(super) fn reread_etcd_after_takeover(
         &self,
         service: &Service,
         cx: &mut Context<'_>,
@@ -141,11 +148,11 @@ impl EtcdEngine {
 
     /// Whether this node delays its takeover because etcd has only just returned. The disconnected
     /// owner may be waiting with its containers running, and gets time to reach etcd first.
-    pub(super) fn gives_head_start(&self, service: &Service, now: Duration) -> bool {
+    pub(super) fn delays_takeover_for_owner(&self, service: &Service, now: Duration) -> bool {
         !service.automatic().client_lease.is_zero()
-            && self.reachability.has_just_returned(now)
+            && self.etcd_reachability.etcd_has_just_recovered(now)
             && self.view.connected.is_empty()
-            && self.evidence_revision != self.seen_record().map(|seen| seen.revision)
+            && self.off_evidence_revision != self.state_machine_record().map(|seen| seen.revision)
     }
 
     /// The disconnected peers that DRBD has marked as Outdated, which keeps them from taking over.
@@ -157,12 +164,13 @@ impl EtcdEngine {
         if marked != self.marked_outdated.0 {
             self.marked_outdated = (marked, now);
         }
-        // Until this node has written the record for a start, an Outdated mark may date from before
-        // another node was the owner. A foreign fence-peer handler can set the mark too, so this
-        // node must know that it had no such handler when the mark appeared.
+        // Trust DRBD's Outdated mark on a peer only after this node has written the record to start
+        // the store, because an earlier mark may predate a time when that peer was the owner. A
+        // fence-peer handler other than the agent's can set the mark too, so the handler settings
+        // must have been known to be safe when the mark appeared.
         let mark_is_trusted = self.phase != ServicePhase::Stopped
             && !self.may_lose_writes
-            && self.knew_fence_setup(self.marked_outdated.1);
+            && self.was_fence_setup_fresh_at(self.marked_outdated.1);
         #[cfg(test)]
         let mark_is_trusted =
             mark_is_trusted && !crate::sim::regression::Regression::DepartedPeerIsRival.is_active();

@@ -22,14 +22,17 @@ use crate::supervisor::kernel;
 use crate::supervisor::service::Service;
 
 /// How long before the end of the lease the containers are silenced.
-const SILENCE_LEAD_TIME: Duration = Duration::from_secs(1);
+const CONTAINER_KILL_LEAD_TIME: Duration = Duration::from_secs(1);
 
-/// The age of a reading of DRBD that the lease's margin covers. The watchdog's timeout also leaves
-/// this much time to feed it after a reading.
+/// A reading of DRBD may be this old without any correction, because the lease's safety margin
+/// covers the delay. The watchdog's timeout leaves the same time to feed the watchdog after a
+/// reading.
 const READING_AGE_ALLOWANCE: Duration = Duration::from_millis(500);
 
 impl EtcdEngine {
-    /// Updates the failure detection time, on which rule 5 relies, from the kernel's settings.
+    /// Updates from the kernel's settings how long DRBD takes to detect a lost peer. That time
+    /// limits how long a DRBD connection lets the owner stay active without etcd (rule 5 of
+    /// `ha-arbiter`).
     pub(super) fn update_timing_from_kernel(
         &mut self,
         now: Duration,
@@ -37,17 +40,17 @@ impl EtcdEngine {
         reading_age: Duration,
     ) {
         let configured = &self.setup.config;
-        self.reading_lag = reading_age.saturating_sub(READING_AGE_ALLOWANCE);
+        self.excess_reading_age = reading_age.saturating_sub(READING_AGE_ALLOWANCE);
         if let Some(detection) = drbd.notices_within {
             self.timing = kernel::timing_with_detection(configured, detection);
             if drbd.connected() {
-                self.connected_at = self
-                    .connected_at
+                self.all_peers_connected_at = self
+                    .all_peers_connected_at
                     .max(now.saturating_sub(detection + reading_age));
             }
         }
-        // With `allow-two-primaries`, a connection no longer proves that the peer is not Primary,
-        // so rule 5 does not apply.
+        // With `allow-two-primaries`, a connection does not prove that the peer is Secondary.
+        // Clearing the detection time keeps a connection from counting as a renewal of the lease.
         self.timing.notices_loss.take_if(|_| drbd.two_primaries);
     }
 
@@ -57,8 +60,10 @@ impl EtcdEngine {
             .as_ref()
             .map(Agent::renewed)
             .filter(|at| !at.is_zero());
-        // A peer may have taken over before the record was deleted, so the containers stay isolated
-        // for as long as I/O is suspended.
+        // Deleting the record removes the lease, and would put isolated containers back on the
+        // network. A peer may have taken over before the deletion, and both nodes would then answer
+        // clients. The isolation therefore stays in force for as long as this node's I/O is
+        // blocked.
         let stays_isolated =
             self.state_machine.is_none() && self.is_isolated && service.is_io_blocked();
         let isolate = if stays_isolated {
@@ -90,20 +95,24 @@ impl EtcdEngine {
             return;
         };
         service.use_watchdog(timeout, Some(until));
-        // A peer waits a whole lease after losing its connection to a Primary. Until that wait
-        // ends, a clean stop can continue and the containers need not be killed.
+        // A peer cannot take over until a whole lease after it was last connected to this Primary.
+        // The containers need not be killed before that time, which lets a clean stop continue even
+        // if the lease in etcd ends earlier.
         let by_connection =
-            self.connected_at + self.timing.lease.saturating_sub(self.timing.margin);
+            self.all_peers_connected_at + self.timing.lease.saturating_sub(self.timing.margin);
         service.deadlines.silence = Some(match self.stop_urgency {
             StopUrgency::Now => Duration::ZERO,
-            _ => until.max(by_connection).saturating_sub(SILENCE_LEAD_TIME),
+            _ => until
+                .max(by_connection)
+                .saturating_sub(CONTAINER_KILL_LEAD_TIME),
         });
         let [is_isolated, is_killed] = service.enforced_deadlines();
         if is_isolated && self.stop_urgency == StopUrgency::None {
             service.deadlines.silence = None;
         }
-        // The containers are already off the network, so a reset would gain nothing. A store that
-        // cannot write is evicted if it does not stop.
+        // Lift the watchdog's reset if the containers are isolated, or if they are killed, I/O is
+        // blocked and no `deactivate` hook has to run. No client gets an answer then, so a reset
+        // would gain nothing. A store that cannot write is evicted if it does not stop.
         let has_hook = service.resource.hooks.deactivate.is_some();
         if is_isolated || (is_killed && service.is_io_blocked() && !has_hook) {
             service.deadlines.reset = None;

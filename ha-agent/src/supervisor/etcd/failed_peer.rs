@@ -27,26 +27,27 @@ const POWER_ON_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) struct FailedPeer {
     /// The former owner and the time of the failover, if this node took over without evidence that
     /// the former owner was off.
-    unfenced: Option<(Node, Duration)>,
+    unfenced_former_owner: Option<(Node, Duration)>,
     /// Since when this process has known of a fenced node that is to be switched on.
-    off_since: Option<Duration>,
+    powered_off_since: Option<Duration>,
 }
 
 impl EtcdEngine {
-    /// Notes the former owner for late fencing if this node takes over without evidence. Call it
-    /// when the service starts on this node.
+    /// Remembers the former owner if this node has taken over without evidence that the former
+    /// owner is off, so that it can be fenced after the failover. Call this when the service starts
+    /// here.
     pub(super) fn note_unfenced_owner(&mut self, service: &Service, now: Duration) {
         // A former owner that this process has never seen active is not fenced: after a power cut
         // it is booting, as this node was.
-        let is_due = self.evidence.is_none()
+        let is_due = self.off_evidence.is_none()
             && service.last_active_peer.is_some()
             && service.resource.fence != Fence::Operator
             && !service.automatic().client_lease.is_zero();
-        let former = self.taken_from.filter(|_| is_due);
-        self.failed_peer.unfenced = former.map(|(node, _)| (node, now));
+        let former = self.former_owner_and_epoch.filter(|_| is_due);
+        self.failed_peer.unfenced_former_owner = former.map(|(node, _)| (node, now));
     }
 
-    pub(super) fn note_fenced(&mut self, service: &mut Service, peer: &str) {
+    pub(super) fn note_peer_fenced(&mut self, service: &mut Service, peer: &str) {
         self.failed_peer = FailedPeer::default();
         #[cfg(test)]
         if crate::sim::regression::Regression::StaysFenced.is_active() {
@@ -62,7 +63,7 @@ impl EtcdEngine {
 
     pub(super) fn recover_failed_peer(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         if self.notes.disarmed.is_some() {
-            self.failed_peer.unfenced = None;
+            self.failed_peer.unfenced_former_owner = None;
         }
         self.fence_after_failover(service, cx);
         self.switch_on_fenced_peer(service, cx);
@@ -72,7 +73,7 @@ impl EtcdEngine {
     /// because a fence device that answers later may have regained power together with a node that
     /// is now booting.
     fn fence_after_failover(&mut self, service: &Service, cx: &mut Context<'_>) {
-        let Some((node, replaced_at)) = self.failed_peer.unfenced else {
+        let Some((node, replaced_at)) = self.failed_peer.unfenced_former_owner else {
             return;
         };
         let name = self.node_name(node).to_owned();
@@ -80,7 +81,7 @@ impl EtcdEngine {
         let is_back = heard > Some(replaced_at) || self.view.connected.contains(node);
         let mut is_over = is_back || !service.primary || cx.now > replaced_at + MAX_POWER_OFF_TIME;
         if let Some(seen) = self
-            .seen_record()
+            .state_machine_record()
             .filter(|_| !is_over && self.may_fence(cx, node))
         {
             let fencing = &mut cx.node.fencing;
@@ -88,20 +89,20 @@ impl EtcdEngine {
             is_over =
                 fencing.request_power_action(cx.now, &name, PowerAction::FenceLate, &service.name);
         }
-        self.failed_peer.unfenced.take_if(|_| is_over);
+        self.failed_peer.unfenced_former_owner.take_if(|_| is_over);
     }
 
     fn switch_on_fenced_peer(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         let Some(peer) = service.flap_guard.nodes_to_switch_on().first().cloned() else {
-            self.failed_peer.off_since = None;
+            self.failed_peer.powered_off_since = None;
             return;
         };
-        let off_for = cx.now - *self.failed_peer.off_since.get_or_insert(cx.now);
+        let off_for = cx.now - *self.failed_peer.powered_off_since.get_or_insert(cx.now);
         let node = self.setup.members.node(&peer);
         if node.is_none_or(|node| self.view.connected.contains(node)) {
-            // The peer may have connected just before it was fenced, and DRBD can take up to a
-            // lease to notice that loss. Only a connection after that time shows that the peer is
-            // running.
+            // The fenced peer shows as connected, but DRBD can take up to a lease to notice that it
+            // was powered off. Only a connection after that time proves that the peer runs and need
+            // not be switched on.
             if off_for > self.timing.lease {
                 service.flap_guard.nodes_to_switch_on().remove(&peer);
             }

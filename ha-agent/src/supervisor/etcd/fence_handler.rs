@@ -13,7 +13,7 @@ use ha_arbiter::{Helper, Node, Step};
 use ha_failover::agent::AgentResponse;
 use ha_failover::exit::fence_peer::{NOT_FENCED, OUTDATED};
 
-use super::lost_peer::{FENCE_HANDLER_TIME, OutdatingDecision};
+use super::lost_peer::{OutdatingDecision, WAIT_FOR_FENCE_HANDLER};
 use super::state::{EtcdEngine, FenceHandlerCall};
 use crate::host::ClientId;
 use crate::supervisor::node::{Context, EtcdRequester};
@@ -24,7 +24,7 @@ use crate::supervisor::service::Service;
 const FENCE_HANDLER_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl EtcdEngine {
-    pub(super) fn begin_handler(
+    pub(super) fn begin_fence_handler_call(
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
@@ -32,7 +32,7 @@ impl EtcdEngine {
         peer: Option<IpAddr>,
     ) {
         let Some(lost_peer) = self.identify_lost_peer(service, peer) else {
-            return refuse_handler(cx, client, "DRBD did not identify the peer".into());
+            return refuse_fence_handler_call(cx, client, "DRBD did not identify the peer".into());
         };
         let me = self.setup.me;
         let has_data = self.view.clean.contains(me)
@@ -53,38 +53,39 @@ impl EtcdEngine {
                     self.note_lost_peer(service, cx);
                 }
                 self.fence_handlers.insert(client, handler);
-                self.start_waiting_handlers(service, cx);
+                self.start_waiting_fence_handlers(service, cx);
             }
-            Err(why) => refuse_handler(cx, client, why.to_string()),
+            Err(why) => refuse_fence_handler_call(cx, client, why.to_string()),
         }
     }
 
-    /// Starts or refuses the handlers that wait for the decision whether a peer may be outdated.
-    pub(super) fn start_waiting_handlers(&mut self, service: &Service, cx: &mut Context<'_>) {
+    /// Starts or refuses the calls of DRBD's fence-peer handler that wait for the decision whether
+    /// the lost peer may be recorded as outdated.
+    pub(super) fn start_waiting_fence_handlers(&mut self, service: &Service, cx: &mut Context<'_>) {
         let waiting = self
             .fence_handlers
             .iter()
             .filter_map(|(client, handler)| Some((*client, handler.pending_first_step?)));
         for (client, step) in waiting.collect::<Vec<_>>() {
-            let outdating = self.decide_outdating(service, cx);
+            let outdating = self.decide_whether_to_outdate_peer(service, cx);
             if outdating == OutdatingDecision::Undecided {
                 return;
             }
             match (self.fence_handlers.remove(&client), outdating) {
-                (_, OutdatingDecision::Refused(why)) => refuse_handler(cx, client, why),
+                (_, OutdatingDecision::Refused(why)) => refuse_fence_handler_call(cx, client, why),
                 (Some(handler), _) => {
                     let handler = FenceHandlerCall {
                         pending_first_step: None,
                         ..handler
                     };
-                    self.handler_step(service, cx, (client, handler), step, None);
+                    self.perform_fence_handler_step(service, cx, (client, handler), step, None);
                 }
                 _ => {}
             }
         }
     }
 
-    pub(super) fn continue_handler(
+    pub(super) fn continue_fence_handler_call(
         &mut self,
         service: &Service,
         cx: &mut Context<'_>,
@@ -96,12 +97,18 @@ impl EtcdEngine {
         }
         if let Some(handler) = self.fence_handlers.remove(&client) {
             let step = handler.helper.handle_response(&event.request, event.answer);
-            self.handler_step(service, cx, (client, handler), step, event.error.as_ref());
-            self.answer_handlers(cx);
+            self.perform_fence_handler_step(
+                service,
+                cx,
+                (client, handler),
+                step,
+                event.error.as_ref(),
+            );
+            self.answer_fence_handlers(cx);
         }
     }
 
-    fn handler_step(
+    fn perform_fence_handler_step(
         &mut self,
         service: &Service,
         cx: &mut Context<'_>,
@@ -111,7 +118,11 @@ impl EtcdEngine {
     ) {
         match step {
             Step::Ask(_) if cx.now > handler.deadline => {
-                return refuse_handler(cx, client, "etcd did not respond in time".into());
+                return refuse_fence_handler_call(
+                    cx,
+                    client,
+                    "etcd did not respond in time".into(),
+                );
             }
             Step::Ask(request) => {
                 self.ask_etcd(service, cx, EtcdRequester::FenceHandler(client), request)
@@ -119,19 +130,20 @@ impl EtcdEngine {
             Step::Outdated => handler.peer_is_outdated = true,
             Step::Unfenced(why) => {
                 let detail = error.map_or(String::new(), |e| format!(" ({e})"));
-                return refuse_handler(cx, client, format!("{}{detail}", why.meaning()));
+                return refuse_fence_handler_call(cx, client, format!("{}{detail}", why.meaning()));
             }
         }
         self.fence_handlers.insert(client, handler);
     }
 
-    /// Answers `OUTDATED` to the handlers whose peer is recorded as outdated, which lets I/O
-    /// resume. The answer waits until the new revision is saved, or that wait has expired.
-    pub(super) fn answer_handlers(&mut self, cx: &mut Context<'_>) {
+    /// Answers `OUTDATED`, which lets DRBD resume I/O, to each call of the fence-peer handler whose
+    /// peer is recorded as outdated. The answer is held back until the record's new revision is
+    /// saved in the state directory, or `revision_save_deadline` has passed.
+    pub(super) fn answer_fence_handlers(&mut self, cx: &mut Context<'_>) {
         self.fence_handlers.retain(|client, handler| {
             let done = handler.peer_is_outdated && cx.now >= self.revision_save_deadline;
             if done {
-                self.may_outdate_at = cx.now + FENCE_HANDLER_TIME;
+                self.may_outdate_peer_at = cx.now + WAIT_FOR_FENCE_HANDLER;
                 let peer = self
                     .setup
                     .members
@@ -167,7 +179,7 @@ impl EtcdEngine {
     }
 }
 
-fn refuse_handler(cx: &mut Context<'_>, client: ClientId, why: String) {
+fn refuse_fence_handler_call(cx: &mut Context<'_>, client: ClientId, why: String) {
     cx.host.respond(
         client,
         AgentResponse::FencePeer {

@@ -32,13 +32,13 @@ impl EtcdEngine {
         if service.resource.fence == Fence::Operator || service.primary {
             return;
         }
-        let Some(seen) = self.seen_record() else {
+        let Some(seen) = self.state_machine_record() else {
             return;
         };
         cx.node
             .fencing
             .note_record_revision(&service.name, seen.revision);
-        let Some((node, action)) = self.power_action(service, cx, why, &seen) else {
+        let Some((node, action)) = self.choose_power_action(service, cx, why, &seen) else {
             return;
         };
         let (fencing, peer) = (&mut cx.node.fencing, self.node_name(node));
@@ -58,19 +58,20 @@ impl EtcdEngine {
     ) {
         if let Some(machine) = &mut self.state_machine {
             machine.proved_off(node, revision);
-            (self.evidence_revision, self.evidence) = (Some(revision), Some(evidence));
+            (self.off_evidence_revision, self.off_evidence) = (Some(revision), Some(evidence));
         }
     }
 
-    /// Accepts the former owner's note that it has stepped down as evidence. The note is safe to
-    /// trust, because that node must change the record before it answers clients again. The note
-    /// may arrive after this node has taken the record.
+    /// If the former owner's note in etcd says that it has stepped down, accepts that as evidence
+    /// that it answers no clients. The note is safe to trust, because that node must change the
+    /// record before it answers clients again. The note may arrive after this node has taken the
+    /// record.
     pub(super) fn accept_step_down_note(&mut self) {
-        let Some(seen) = self.seen_record() else {
+        let Some(seen) = self.state_machine_record() else {
             return;
         };
         let owner = Some(seen.record.owner).filter(|owner| *owner != self.setup.me);
-        let Some(former) = owner.or(self.taken_from.map(|(node, _)| node)) else {
+        let Some(former) = owner.or(self.former_owner_and_epoch.map(|(node, _)| node)) else {
             return;
         };
         let note = self.notes.nodes.get(self.node_name(former));
@@ -80,8 +81,8 @@ impl EtcdEngine {
     }
 
     /// Describes the evidence about the former owner, for the recorded reason of a failover.
-    pub(super) fn describe_evidence(&self) -> &'static str {
-        match self.evidence {
+    pub(super) fn describe_off_evidence(&self) -> &'static str {
+        match self.off_evidence {
             Some(OffEvidence::Fenced) => "it was fenced",
             Some(OffEvidence::Attested) => "it is attested to be off",
             Some(OffEvidence::SteppedDown) => "it has stepped down, and was not fenced",
@@ -89,7 +90,7 @@ impl EtcdEngine {
         }
     }
 
-    fn power_action(
+    fn choose_power_action(
         &mut self,
         service: &Service,
         cx: &mut Context<'_>,
@@ -98,7 +99,7 @@ impl EtcdEngine {
     ) -> Option<(Node, PowerAction)> {
         let (me, record) = (self.setup.me, seen.record);
         if let Some(running) = self.view.primaries.iter().next() {
-            self.power_query_at = cx.now
+            self.may_query_owner_power_at = cx.now
                 + self
                     .setup
                     .config
@@ -115,7 +116,7 @@ impl EtcdEngine {
                 PowerAction::Fence,
             ));
         }
-        let proved = self.evidence_revision == Some(seen.revision);
+        let proved = self.off_evidence_revision == Some(seen.revision);
         if proved
             || self.notes.disarmed.is_some()
             || !record.current.among(self.view.clean).contains(me)
@@ -127,11 +128,11 @@ impl EtcdEngine {
             // power state is queried, but it is not powered off.
             let lost = matches!(why, Some(Refused::LeaseHeld | Refused::Grace))
                 && !self.view.connected.contains(record.owner)
-                && cx.now >= self.power_query_at;
+                && cx.now >= self.may_query_owner_power_at;
             return lost.then_some((record.owner, PowerAction::ConfirmOff));
         }
         let (former, _) = self
-            .taken_from
+            .former_owner_and_epoch
             .filter(|(_, epoch)| *epoch == record.epoch)?;
         (why == Some(Refused::MaySpeak) && self.may_fence(cx, former))
             .then_some((former, PowerAction::Fence))
@@ -145,8 +146,8 @@ impl EtcdEngine {
         if self.view.connected.contains(former) || cx.node.connected_peers.contains(name) {
             return false;
         }
-        // The silence counts only while this node reaches etcd, so an outage of etcd restarts the
-        // wait.
+        // The former owner's silence in etcd counts only while this node itself reaches etcd, so an
+        // outage of etcd restarts the wait before fencing.
         let Some(reachable) = cx.session(self.setup.session).reachable_since() else {
             return false;
         };
@@ -155,13 +156,15 @@ impl EtcdEngine {
         if cx.now < heard.fold(reachable, Duration::max) + SILENCE_BEFORE_FENCING {
             return false;
         }
-        cx.node.fencing.request_lock(cx.now, self.setup.session);
+        cx.node
+            .fencing
+            .request_fence_lock(cx.now, self.setup.session);
         cx.session(self.setup.session).holds_fence_lock()
     }
 
-    /// Accepts an operator's attestation that the disconnected nodes are off as evidence.
+    /// Records an operator's attestation as evidence that all disconnected peers are off.
     pub(super) fn accept_attestation(&mut self, service: &Service, text: &str) {
-        let Some(seen) = self.seen_record() else {
+        let Some(seen) = self.state_machine_record() else {
             return;
         };
         for node in self.peers().but(self.view.connected).iter() {

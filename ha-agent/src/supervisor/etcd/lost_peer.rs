@@ -14,11 +14,11 @@ use crate::supervisor::node::Context;
 use crate::supervisor::service::{Cause, CauseKind, Service};
 
 /// How long suspended writes wait for a probe of the client network.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const NETWORK_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long DRBD gets to resume I/O through its fence-peer handler, before the agent outdates the
 /// peer itself. The handler is preferred because it needs no reconnect.
-pub(super) const FENCE_HANDLER_TIME: Duration = Duration::from_secs(2);
+pub(super) const WAIT_FOR_FENCE_HANDLER: Duration = Duration::from_secs(2);
 
 /// A running agent shows a sign of life in etcd within this time.
 const MAX_AGENT_SILENCE: Duration = Duration::from_secs(7);
@@ -36,10 +36,11 @@ impl EtcdEngine {
     /// Notes that this Primary has lost a peer, and probes the client networks at once.
     pub(super) fn note_lost_peer(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         if self.peer_lost_at.is_none() {
-            (self.peer_lost_at, self.may_outdate_at) = (Some(cx.now), cx.now + FENCE_HANDLER_TIME);
+            (self.peer_lost_at, self.may_outdate_peer_at) =
+                (Some(cx.now), cx.now + WAIT_FOR_FENCE_HANDLER);
             cx.node.networks.probe_now(cx.now, &service.networks);
         }
-        service.schedule.wake_at(cx.now, self.may_outdate_at);
+        service.schedule.wake_at(cx.now, self.may_outdate_peer_at);
     }
 
     pub(super) fn handle_lost_peer(&mut self, service: &mut Service, cx: &mut Context<'_>) {
@@ -55,36 +56,41 @@ impl EtcdEngine {
             && cx
                 .node
                 .networks
-                .lasting_fault(cx.now, &service.networks)
+                .persistent_network_fault(cx.now, &service.networks)
                 .is_some()
-            && let Some(fault) = self.yields_for_network(service, cx)
+            && let Some(fault) = self.network_reason_to_yield(service, cx)
         {
             self.own_fault = Some(Cause::new(CauseKind::Network, &fault).reason(cx.me()));
             service.evict(cx, &fault);
         }
     }
 
-    pub(super) fn decide_outdating(
+    pub(super) fn decide_whether_to_outdate_peer(
         &self,
         service: &Service,
         cx: &Context<'_>,
     ) -> OutdatingDecision {
         let is_unprobed = |at: Duration| {
-            cx.now < at + PROBE_TIMEOUT && !cx.node.networks.probed_since(at, &service.networks)
+            cx.now < at + NETWORK_PROBE_TIMEOUT
+                && !cx.node.networks.probed_since(at, &service.networks)
         };
         if service.is_evicting() {
             OutdatingDecision::Refused("this node gives the store up".into())
         } else if self.peer_lost_at.is_some_and(is_unprobed) {
             OutdatingDecision::Undecided
         } else {
-            self.yields_for_network(service, cx)
+            self.network_reason_to_yield(service, cx)
                 .map_or(OutdatingDecision::Allowed, OutdatingDecision::Refused)
         }
     }
 
     /// Describes the fault of this node's client network, if a peer with a better client network
     /// could take over.
-    pub(super) fn yields_for_network(&self, service: &Service, cx: &Context<'_>) -> Option<String> {
+    pub(super) fn network_reason_to_yield(
+        &self,
+        service: &Service,
+        cx: &Context<'_>,
+    ) -> Option<String> {
         let fault = cx
             .node
             .networks
@@ -103,9 +109,10 @@ impl EtcdEngine {
             .iter()
             .find(is_better)
             .filter(|_| self.notes.disarmed.is_none())
-            // Just after a network switch has come back, this node's probe and the peer's note are
-            // both out of date.
-            .filter(|_| !self.reachability.has_just_returned(cx.now))?;
+            // Do not yield to the peer just after etcd has become reachable again. A network switch
+            // may have been down, so this node's network probe and the peer's report may both be
+            // out of date.
+            .filter(|_| !self.etcd_reachability.etcd_has_just_recovered(cx.now))?;
         Some(format!("{fault}, and that of {peer} works"))
     }
 }

@@ -20,7 +20,7 @@ impl EtcdEngine {
         if std::mem::replace(&mut self.notes_version, version) != version {
             self.notes = Notes::read(session.notes(&service.name));
             self.accept_switchover_notes(service, cx);
-            self.report_members(service, cx.me());
+            self.update_status_from_member_notes(service, cx.me());
         }
         // A standby probes the links that the active node's containers use.
         let mut members = self.notes.nodes.values();
@@ -32,7 +32,7 @@ impl EtcdEngine {
                 .as_ref()
                 .is_some_and(|links| *links != active.links)
         {
-            service.use_links(active.links.clone());
+            service.set_container_links(active.links.clone());
             cx.node.networks_changed = true;
         }
     }
@@ -40,34 +40,35 @@ impl EtcdEngine {
     fn accept_switchover_notes(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         if let Some(request) = &self.notes.switchover_request
             && request.from == cx.me()
-            && self.last_request_id.as_ref() != Some(&request.id)
+            && self.last_switchover_request_id.as_ref() != Some(&request.id)
             && self
                 .notes
                 .switchover_reply
                 .as_ref()
                 .is_none_or(|reply| reply.id != request.id)
         {
-            self.last_request_id = Some(request.id.clone());
+            self.last_switchover_request_id = Some(request.id.clone());
             self.queued_switchover = Some((request.clone(), Cause::new(CauseKind::Requested, "")));
         }
         if let Some(readiness_question) = &self.notes.readiness_question
             && readiness_question.node == cx.me()
-            && self.last_question_id.as_ref() != Some(&readiness_question.id)
+            && self.last_readiness_question_id.as_ref() != Some(&readiness_question.id)
         {
-            self.last_question_id = Some(readiness_question.id.clone());
-            // Maintenance may have begun or ended just before the question, so the answer needs a
-            // new reading.
+            self.last_readiness_question_id = Some(readiness_question.id.clone());
+            // This node may have entered or left maintenance just before the active node asked
+            // whether it is ready. Readings include that mode, so the answer must come from a new
+            // reading.
             service.schedule.invalidate_readings();
-            self.state_dir.expire();
-            self.state_dir.refresh(service, cx);
+            self.state_dir_check.expire();
+            self.state_dir_check.is_fresh_or_rerun(service, cx);
             if readiness_question.preflight {
-                self.preflight.expire();
-                self.preflight.refresh(service, cx);
+                self.preflight_check.expire();
+                self.preflight_check.is_fresh_or_rerun(service, cx);
             }
         }
     }
 
-    fn report_members(&mut self, service: &mut Service, me: &str) {
+    fn update_status_from_member_notes(&mut self, service: &mut Service, me: &str) {
         service.set_disarmed(self.notes.disarmed.as_ref());
         let status = &mut service.status;
         let peers = || self.notes.nodes.values().filter(|member| member.node != me);
@@ -99,7 +100,11 @@ impl EtcdEngine {
     }
 
     /// Why this node must not become active.
-    pub(super) fn why_not_active(&self, service: &Service, cx: &Context<'_>) -> Option<String> {
+    pub(super) fn why_must_not_become_active(
+        &self,
+        service: &Service,
+        cx: &Context<'_>,
+    ) -> Option<String> {
         // An owner restarts its own service even while disarmed.
         let disarmed = self.notes.disarmed.as_ref().filter(|_| !self.is_owner());
         service
@@ -110,7 +115,7 @@ impl EtcdEngine {
                     .then(|| "the store was evicted from it".to_owned())
             })
             .or_else(|| disarmed.map(|disarmed| disarmed.line()))
-            .or_else(|| self.yields_for_network(service, cx))
+            .or_else(|| self.network_reason_to_yield(service, cx))
     }
 
     /// Publishes this node's status when it changes.
@@ -121,14 +126,14 @@ impl EtcdEngine {
         {
             service.submit(cx, StoreJob::Save(StateFile::ClearManualMarker));
         }
-        if self.state_dir.error.is_some() {
-            self.state_dir.refresh(service, cx);
+        if self.state_dir_check.error.is_some() {
+            self.state_dir_check.is_fresh_or_rerun(service, cx);
         }
-        self.preflight.error.take_if(|_| service.primary);
-        if self.preflight.error.is_some() {
-            self.preflight.refresh(service, cx);
+        self.preflight_check.error.take_if(|_| service.primary);
+        if self.preflight_check.error.is_some() {
+            self.preflight_check.is_fresh_or_rerun(service, cx);
         }
-        let is_leaving = service.escalated || service.is_evicting();
+        let is_leaving = service.forced_recovery_active || service.is_evicting();
         let serves = self.phase == ServicePhase::Running && service.is_idle() && !is_leaving;
         if !self.is_switching()
             && (serves || service.status.serving.iter().any(|node| node != cx.me()))
@@ -141,8 +146,8 @@ impl EtcdEngine {
         let why_not = || {
             let blocked = service.flap_guard.pause_reason(cx.now).map(str::to_owned);
             blocked
-                .or_else(|| self.why_not_active(service, cx))
-                .or_else(|| self.state_dir.error.clone())
+                .or_else(|| self.why_must_not_become_active(service, cx))
+                .or_else(|| self.state_dir_check.error.clone())
                 .or_else(|| service.disk_fault.clone())
         };
         let gone =
@@ -159,20 +164,20 @@ impl EtcdEngine {
             },
             answers: match &self.published_member_status {
                 Some(published_member_status)
-                    if self.state_dir.running || self.preflight.running =>
+                    if self.state_dir_check.running || self.preflight_check.running =>
                 {
                     published_member_status.answers.clone()
                 }
-                _ => self.last_question_id.clone(),
+                _ => self.last_readiness_question_id.clone(),
             },
             network_up: Some(self.network_up),
             networks_up: Some(self.networks.up.clone()),
             links: service.links.clone().filter(|_| serves).unwrap_or_default(),
             fault: self.own_fault.clone(),
-            obstacle: self.preflight.error.clone(),
+            obstacle: self.preflight_check.error.clone(),
             silent_at: self
                 .record
-                .filter(|_| self.stands_aside)
+                .filter(|_| self.announces_step_down)
                 .map(|seen| seen.revision.0),
             client_lease_ms: client_lease.and_then(|it| it.as_millis().try_into().ok()),
         });

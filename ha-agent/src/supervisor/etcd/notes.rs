@@ -28,9 +28,9 @@ pub(super) const FAILED_NODES_NOTE: &str = "unwell";
 const NODE_NOTE_PREFIX: &str = "node-";
 
 /// An unanswered request expires, so that no switchover begins after its client has given up.
-pub(super) const REQUEST_TTL: Duration = Duration::from_secs(15);
+pub(super) const SWITCHOVER_REQUEST_TTL: Duration = Duration::from_secs(15);
 /// How long the answer to a switchover request can be read.
-pub(super) const REPLY_TTL: Duration = Duration::from_secs(60);
+pub(super) const SWITCHOVER_REPLY_TTL: Duration = Duration::from_secs(60);
 
 /// A switchover request, made on any node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,8 +46,8 @@ pub(super) struct SwitchoverRequest {
 pub(super) struct ReadinessQuestion {
     pub(super) id: String,
     pub(super) node: String,
-    /// The target must run the preflight checks. The agent itself wants the move, so no command has
-    /// run them.
+    /// Whether the target must run the preflight checks before it answers. This is set for moves
+    /// that the agent decides on, because no operator's command has run the checks for them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) preflight: bool,
 }
@@ -115,7 +115,8 @@ pub(super) struct Notes {
     /// The nodes on which a container has exhausted its restarts, each with the reason.
     pub(super) failed_nodes: BTreeMap<String, String>,
     pub(super) deleted_record: Option<DeletedRecord>,
-    /// The etcd revision of the `forgotten` note, or 0 if there is no such note.
+    /// The etcd revision of the `forgotten` note, which is left when the record is deleted, or 0 if
+    /// there is no such note.
     pub(super) deleted_record_note_revision: u64,
 }
 

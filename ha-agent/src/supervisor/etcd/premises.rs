@@ -16,11 +16,12 @@ use crate::supervisor::kernel;
 use crate::supervisor::node::{Context, MAX_READING_INTERVAL, next_multiple};
 use crate::supervisor::service::Service;
 
-/// How often the ledger and drbd.conf are read.
-const FENCE_SETUP_INTERVAL: Duration = Duration::from_secs(4);
+/// How often the ledger and drbd.conf are read to learn which program handles DRBD's fence-peer
+/// calls.
+const FENCE_SETUP_READ_INTERVAL: Duration = Duration::from_secs(4);
 
 impl EtcdEngine {
-    pub(super) fn check_premises(
+    pub(super) fn check_drbd_safety_settings(
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
@@ -36,7 +37,9 @@ impl EtcdEngine {
             foreign.filter(|path| !(path.ends_with("drbdadm") && self.setup.fence.calls_helper));
         let no_failover = "there is no automatic failover from this node";
         let unsafe_setting = match (kernel::write_loss_risk(drbd), foreign) {
-            (Some(problem), _) => Some(kernel::explain_problem(name, &problem, no_failover)),
+            (Some(problem), _) => {
+                Some(kernel::explain_setting_problem(name, &problem, no_failover))
+            }
             (None, Some(helper)) => Some(format!(
                 "the DRBD module calls {} instead of drbd-helper, so {no_failover}. Remove `usermode_helper` from the \
                  placement and run `failover adopt {name}`, or keep drbdadm and make drbd-helper its fence-peer handler",
@@ -59,7 +62,7 @@ impl EtcdEngine {
             self.setup.config.notices_loss.is_some() && self.timing.notices_loss.is_none();
         service.status.unprotected = unsafe_setting.or_else(|| {
             needs_etcd.then(|| {
-                kernel::explain_problem(
+                kernel::explain_setting_problem(
                     name,
                     weak_connection,
                     "the service stops when etcd is unreachable",
@@ -68,13 +71,13 @@ impl EtcdEngine {
         });
     }
 
-    pub(super) fn fence_setup_read(
+    pub(super) fn fence_setup_read_ended(
         &mut self,
         service: &mut Service,
         now: Duration,
         result: JobResult,
     ) {
-        self.fence_setup_due_at = next_multiple(now, FENCE_SETUP_INTERVAL);
+        self.fence_setup_due_at = next_multiple(now, FENCE_SETUP_READ_INTERVAL);
         let Ok(Output::FenceSetup(fence)) = result else {
             return;
         };
@@ -84,15 +87,15 @@ impl EtcdEngine {
         }
     }
 
-    /// Whether the ledger and drbd.conf were read shortly before `time`, or since. The reads stop
-    /// while the node's jobs hang.
-    pub(super) fn knew_fence_setup(&self, time: Duration) -> bool {
-        time < self.fence_setup_read_at + FENCE_SETUP_INTERVAL + 2 * MAX_READING_INTERVAL
+    /// Whether the fence-peer handler's settings were read from the ledger and drbd.conf shortly
+    /// before `time`, or since. They are read periodically, but not while the node's jobs hang.
+    pub(super) fn was_fence_setup_fresh_at(&self, time: Duration) -> bool {
+        time < self.fence_setup_read_at + FENCE_SETUP_READ_INTERVAL + 2 * MAX_READING_INTERVAL
     }
 }
 
-/// Sets the disk marker when DRBD continues without the local disk, and clears it when that disk
-/// has all writes again.
+/// Marks the local disk as having missed writes when DRBD continues without it, and clears the
+/// marker when the disk has all writes again.
 pub(super) fn update_disk_marker(service: &mut Service, cx: &mut Context<'_>, drbd: &Drbd) {
     let marker = &service.disk_marker;
     let has_copy = drbd.copies().any(|(_, peer)| peer.is_up_to_date());

@@ -44,7 +44,7 @@ impl CachedCheck {
 
     /// Returns whether the cached result in `error` is still valid. If it is not, begins a new
     /// check.
-    pub(super) fn refresh(&mut self, service: &Service, cx: &mut Context<'_>) -> bool {
+    pub(super) fn is_fresh_or_rerun(&mut self, service: &Service, cx: &mut Context<'_>) -> bool {
         let recent = cx.now < self.valid_until;
         if !recent && !std::mem::replace(&mut self.running, true) {
             service.submit(cx, self.job.clone());

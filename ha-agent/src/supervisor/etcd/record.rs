@@ -30,15 +30,16 @@ use crate::supervisor::service::Service;
 const REVISION_SAVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How often the notes are read while a peer's answer is awaited.
-const ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl EtcdEngine {
-    /// Reads the record periodically, with requests that do not belong to the state machine.
+    /// Reads the record from etcd if the next periodic read is due. The engine sends this request
+    /// itself, so it works without polling the state machine.
     pub(super) fn read_record_when_due(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        self.ask_when_due(service, cx, Request::Observe);
+        self.ask_etcd_when_due(service, cx, Request::Observe);
     }
 
-    fn ask_when_due(&mut self, service: &mut Service, cx: &mut Context<'_>, request: Request) {
+    fn ask_etcd_when_due(&mut self, service: &mut Service, cx: &mut Context<'_>, request: Request) {
         let now = cx.now;
         if now < self.next_request_at {
             return service.schedule.wake_at(now, self.next_request_at);
@@ -73,16 +74,16 @@ impl EtcdEngine {
         }
         service.status.engine = error;
         if event.answer != Answer::Silent {
-            self.reachability.note_answer(cx.now, &self.timing);
+            self.etcd_reachability.note_answer(cx.now, &self.timing);
         }
-        self.read_after_takeover(service, cx, event.answer);
+        self.reread_etcd_after_takeover(service, cx, event.answer);
         match event.answer {
             Answer::Seen(Some(seen)) | Answer::Acquired(seen, _) => self.set_record(service, seen),
-            Answer::Seen(None) => self.no_record = true,
-            Answer::Lost => self.no_record = false,
+            Answer::Seen(None) => self.etcd_has_no_record = true,
+            Answer::Lost => self.etcd_has_no_record = false,
             _ => {}
         }
-        let before = self.seen_record().map(|seen| seen.revision);
+        let before = self.state_machine_record().map(|seen| seen.revision);
         if let EtcdRequester::Machine(incarnation, ticket) = event.tag {
             cx.host.crash_point("heard", request_name(&event.request));
             if let Some(machine) = self
@@ -93,24 +94,24 @@ impl EtcdEngine {
                 machine.handle_response(cx.now, ticket, event.answer);
             }
         } else {
-            self.handle_engine_answer(service, cx, event);
+            self.handle_answer_to_engine_request(service, cx, event);
         }
         if self
-            .seen_record()
+            .state_machine_record()
             .is_some_and(|seen| Some(seen.revision) != before)
         {
             service.schedule.invalidate_readings();
         }
     }
 
-    fn handle_engine_answer(
+    fn handle_answer_to_engine_request(
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
         event: &Event<EtcdRequester>,
     ) {
         let interval = match self.switchover {
-            Switchover::Asking { .. } => ANSWER_POLL_INTERVAL,
+            Switchover::Asking { .. } => READINESS_POLL_INTERVAL,
             _ => self.setup.config.renew,
         };
         self.next_request_at = next_multiple(cx.now, interval);
@@ -132,7 +133,7 @@ impl EtcdEngine {
     }
 
     fn set_record(&mut self, service: &mut Service, seen: VersionedRecord) {
-        self.no_record = false;
+        self.etcd_has_no_record = false;
         if self
             .record
             .is_some_and(|known| known.revision >= seen.revision)
@@ -186,9 +187,9 @@ impl EtcdEngine {
                 service.schedule.wake();
             }
             StateFile::EnterManual { marker, .. } => {
-                self.entering_manual = false;
-                self.manual_error = result.err().map(|failure| failure.why);
-                if self.manual_error.is_none() {
+                self.entering_manual_mode = false;
+                self.manual_mode_entry_error = result.err().map(|failure| failure.why);
+                if self.manual_mode_entry_error.is_none() {
                     (self.setup.known, self.revision_save_failed) = (None, false);
                     self.setup.manual_marker = marker.or(self.setup.manual_marker.take());
                     service.schedule.wake();
@@ -209,10 +210,10 @@ impl EtcdEngine {
         cx: &mut Context<'_>,
         drbd: &Drbd,
     ) {
-        if !self.no_record {
+        if !self.etcd_has_no_record {
             return self.read_record_when_due(service, cx);
         }
-        let active = service.primary && self.claimed;
+        let active = service.primary && self.ledger_says_active;
         self.phase = if active {
             ServicePhase::Running
         } else {
@@ -221,13 +222,13 @@ impl EtcdEngine {
         let config = &self.setup.config;
         if active && config.nodes.is_within(self.view.clean) && !self.in_manual_mode() {
             let first = Swap::first(self.setup.me, config.nodes, config.lease);
-            return self.ask_when_due(service, cx, Request::Acquire(first));
+            return self.ask_etcd_when_due(service, cx, Request::Acquire(first));
         }
         self.read_record_when_due(service, cx);
         if self.setup.known.is_some() {
             self.enter_manual_mode(service, cx, None);
         }
-        let why = match (&self.manual_error, drbd.primary_peer()) {
+        let why = match (&self.manual_mode_entry_error, drbd.primary_peer()) {
             (Some(error), _) => error.clone(),
             _ if self.may_lose_writes => "DRBD's settings in the kernel are unsafe".to_owned(),
             (_, Some(node)) => format!(
@@ -244,21 +245,22 @@ impl EtcdEngine {
     /// Whether the cluster is disarmed with `ignore` and the record is deleted. While the record
     /// exists it stays in force, and `ignore` acts like `freeze`.
     pub(super) fn in_manual_mode(&self) -> bool {
-        self.no_record && self.notes.is_disarmed_as(Mode::Ignore)
+        self.etcd_has_no_record && self.notes.is_disarmed_as(Mode::Ignore)
     }
 
-    pub(super) fn stay_manual(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+    pub(super) fn step_in_manual_mode(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         self.forget_record(service);
         service.flap_guard.resume();
         self.read_record_when_due(service, cx);
-        // Manual mode is entered once for each deleted record. The marker is the revision of the
-        // `forgotten` note, because this node may never have seen the record itself.
+        // This marker identifies the record's deletion, so that manual mode is entered only once
+        // for each deletion. It is the revision of the `forgotten` note that the deletion leaves in
+        // etcd, because this node may never have seen the record itself.
         let marker = Some(self.notes.deleted_record_note_revision.to_string());
         let text = if self.setup.manual_marker == marker && self.setup.known.is_none() {
             self.notes.disarmed.as_ref().map(Disarmed::line)
         } else {
             self.enter_manual_mode(service, cx, marker);
-            self.manual_error.clone()
+            self.manual_mode_entry_error.clone()
         };
         service.status.set_state(
             AgentState::Manual,
@@ -266,15 +268,16 @@ impl EtcdEngine {
         );
     }
 
-    /// Saves for the manual commands whether this node has all acknowledged writes, according to
-    /// the deleted record and the disk marker.
+    /// Saves in the state directory whether this node has all acknowledged writes, so that a manual
+    /// takeover can tell if its replica is stale. The answer comes from the deleted record and the
+    /// marker of a failed disk.
     fn enter_manual_mode(
         &mut self,
         service: &Service,
         cx: &mut Context<'_>,
         marker: Option<String>,
     ) {
-        if !std::mem::replace(&mut self.entering_manual, true) {
+        if !std::mem::replace(&mut self.entering_manual_mode, true) {
             let last = self.notes.deleted_record.as_ref();
             let has_all = last.map(|last| last.current.iter().any(|node| node == cx.me()));
             let has_all = if service.disk_marker.is_set {
@@ -293,7 +296,7 @@ impl EtcdEngine {
     /// so this node needs no lease.
     pub(super) fn forget_record(&mut self, service: &mut Service) {
         (self.state_machine, self.record, self.queued_switchover) = (None, None, None);
-        (self.phase, self.switchover, self.claimed) =
+        (self.phase, self.switchover, self.ledger_says_active) =
             (ServicePhase::Stopped, Switchover::None, false);
         service.clear_stuck();
         service.status.owner = None;

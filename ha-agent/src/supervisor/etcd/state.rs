@@ -109,10 +109,11 @@ pub(crate) struct EtcdEngine {
     pub(super) view: ha_arbiter::Drbd,
     /// The configured timeouts, adjusted to the failure detection time that the kernel uses.
     pub(super) timing: Config,
-    /// By how much the age of the last reading exceeded what the lease's margin covers.
-    pub(super) reading_lag: Duration,
+    /// How much older than `READING_AGE_ALLOWANCE` the last reading of DRBD was. This excess is
+    /// added to the time that DRBD needs to detect a lost peer.
+    pub(super) excess_reading_age: Duration,
     /// The last moment at which all peers were certainly connected.
-    pub(super) connected_at: Duration,
+    pub(super) all_peers_connected_at: Duration,
     /// The disconnected peers that cannot take over, because DRBD has marked them Outdated: see
     /// [`Agent::set_outdated`].
     pub(super) outdated_nodes: Nodes,
@@ -122,11 +123,11 @@ pub(crate) struct EtcdEngine {
     pub(super) is_isolated: bool,
     /// A client lease is configured, but cannot be kept.
     pub(super) ignores_client_lease: bool,
-    pub(super) reachability: EtcdReachability,
+    pub(super) etcd_reachability: EtcdReachability,
     /// A resume-io job is running.
     pub(super) resuming_io: bool,
-    /// A premise is broken, so that this node, as Primary, could acknowledge writes that a current
-    /// peer lacks.
+    /// DRBD's protocol, fencing policy or fence-peer handler is unsafe, so that this node, as
+    /// Primary, could acknowledge writes that a current peer lacks.
     pub(super) may_lose_writes: bool,
     pub(super) fence_setup_due_at: Duration,
     pub(super) fence_setup_read_at: Duration,
@@ -134,29 +135,30 @@ pub(crate) struct EtcdEngine {
     pub(super) peer_lost_at: Option<Duration>,
     /// From when the agent may outdate a lost peer itself. Until then it leaves that to DRBD's
     /// fence-peer handler.
-    pub(super) may_outdate_at: Duration,
+    pub(super) may_outdate_peer_at: Duration,
     /// This node has stepped down, and tells its peers that they need not wait for its lease.
-    pub(super) stands_aside: bool,
-    pub(super) state_dir: CachedCheck,
-    pub(super) preflight: CachedCheck,
+    pub(super) announces_step_down: bool,
+    pub(super) state_dir_check: CachedCheck,
+    pub(super) preflight_check: CachedCheck,
     pub(super) fence_handlers: BTreeMap<ClientId, FenceHandlerCall>,
     /// When this node next reports the end of its resync again.
-    pub(super) resync_reminder_at: Option<Duration>,
+    pub(super) next_resync_end_report_at: Option<Duration>,
 
-    /// The newest record in any answer to this store or its state machine.
+    /// The newest ownership record that etcd has returned, whether the engine or its state machine
+    /// asked for it.
     pub(super) record: Option<VersionedRecord>,
     /// The last read of etcd found no record for this store.
-    pub(super) no_record: bool,
+    pub(super) etcd_has_no_record: bool,
     /// When the engine may next send a request of its own to etcd, apart from those of the state
     /// machine. It is `Duration::MAX` while such a request is under way.
     pub(super) next_request_at: Duration,
     /// Until when a start or a resumption of I/O waits for the record's revision to be saved.
     pub(super) revision_save_deadline: Duration,
     pub(super) revision_save_failed: bool,
-    pub(super) entering_manual: bool,
-    pub(super) manual_error: Option<String>,
+    pub(super) entering_manual_mode: bool,
+    pub(super) manual_mode_entry_error: Option<String>,
     /// The ledger records this node as active. The ledger is only read while there is no record.
-    pub(super) claimed: bool,
+    pub(super) ledger_says_active: bool,
 
     pub(super) notes: Notes,
     pub(super) notes_version: u64,
@@ -165,7 +167,7 @@ pub(crate) struct EtcdEngine {
     pub(super) network_up: bool,
     pub(super) networks: crate::supervisor::node::NetworkStates,
     /// The id of the active node's last question whether this node can start the store.
-    pub(super) last_question_id: Option<String>,
+    pub(super) last_readiness_question_id: Option<String>,
     /// The fault for which this node gives the store up.
     pub(super) own_fault: Option<String>,
     /// The fault for which the previous active node gave the store up.
@@ -174,21 +176,23 @@ pub(crate) struct EtcdEngine {
     pub(super) switchover: Switchover,
     pub(super) queued_switchover: Option<(SwitchoverRequest, Cause)>,
     /// The id of the last switchover request that was found in etcd.
-    pub(super) last_request_id: Option<String>,
+    pub(super) last_switchover_request_id: Option<String>,
     /// The id of the last switchover request that this process has answered.
-    pub(super) last_answered_id: Option<String>,
+    pub(super) last_answered_switchover_id: Option<String>,
     pub(super) draining: bool,
     /// Since when neither the client network nor etcd has been reachable.
-    pub(super) cut_off_since: Option<Duration>,
+    pub(super) network_and_etcd_lost_since: Option<Duration>,
 
-    /// The former owner and the new epoch, from this node's failover until its start.
-    pub(super) taken_from: Option<(Node, u64)>,
-    /// The record revision for which the state machine has fencing evidence.
-    pub(super) evidence_revision: Option<Revision>,
-    pub(super) evidence: Option<OffEvidence>,
+    /// The node from which this node has taken the record, and the record's new epoch. The value is
+    /// cleared when the service starts here.
+    pub(super) former_owner_and_epoch: Option<(Node, u64)>,
+    /// The revision of the record at which the state machine was given evidence that the former
+    /// owner is off. The evidence counts for that revision only.
+    pub(super) off_evidence_revision: Option<Revision>,
+    pub(super) off_evidence: Option<OffEvidence>,
     /// From when this node may ask the fence device whether the owner is off. Less preferred nodes
     /// wait longer, so that a preferred node takes over first.
-    pub(super) power_query_at: Duration,
+    pub(super) may_query_owner_power_at: Duration,
     pub(super) failed_peer: FailedPeer,
 }
 
@@ -223,50 +227,50 @@ impl EtcdEngine {
             stop_urgency: StopUrgency::None,
             view: ha_arbiter::Drbd::default(),
             timing: Config::clone(&setup.config),
-            reading_lag: Duration::ZERO,
-            connected_at: Duration::ZERO,
+            excess_reading_age: Duration::ZERO,
+            all_peers_connected_at: Duration::ZERO,
             outdated_nodes: Nodes::NONE,
             marked_outdated: (Nodes::NONE, Duration::ZERO),
             is_isolated: false,
             ignores_client_lease: false,
-            reachability: EtcdReachability::default(),
+            etcd_reachability: EtcdReachability::default(),
             resuming_io: false,
             may_lose_writes: false,
             fence_setup_due_at: Duration::ZERO,
             fence_setup_read_at: Duration::ZERO,
             peer_lost_at: None,
-            may_outdate_at: Duration::ZERO,
-            stands_aside: false,
-            state_dir: CachedCheck::state_dir(),
-            preflight: CachedCheck::preflight(),
+            may_outdate_peer_at: Duration::ZERO,
+            announces_step_down: false,
+            state_dir_check: CachedCheck::state_dir(),
+            preflight_check: CachedCheck::preflight(),
             fence_handlers: BTreeMap::new(),
-            resync_reminder_at: None,
+            next_resync_end_report_at: None,
             record: None,
-            no_record: false,
+            etcd_has_no_record: false,
             next_request_at: Duration::ZERO,
             revision_save_deadline: Duration::ZERO,
             revision_save_failed: false,
-            entering_manual: false,
-            manual_error: None,
-            claimed: store.claimed,
+            entering_manual_mode: false,
+            manual_mode_entry_error: None,
+            ledger_says_active: store.claimed,
             notes: Notes::default(),
             notes_version: 0,
             published_member_status: None,
             network_up: true,
             networks: Default::default(),
-            last_question_id: None,
+            last_readiness_question_id: None,
             own_fault: None,
             peer_fault: None,
             switchover: Switchover::None,
             queued_switchover: None,
-            last_request_id: None,
-            last_answered_id: None,
+            last_switchover_request_id: None,
+            last_answered_switchover_id: None,
             draining: false,
-            cut_off_since: None,
-            taken_from: None,
-            evidence_revision: None,
-            evidence: None,
-            power_query_at: Duration::ZERO,
+            network_and_etcd_lost_since: None,
+            former_owner_and_epoch: None,
+            off_evidence_revision: None,
+            off_evidence: None,
+            may_query_owner_power_at: Duration::ZERO,
             failed_peer: FailedPeer::default(),
         };
         log_failover_time(service, &setup.config, engine.offered_client_lease(service));
@@ -281,7 +285,7 @@ impl EtcdEngine {
 
     pub(super) fn start_state_machine(&mut self, renewed: Duration) -> &mut Agent {
         self.incarnation += 1;
-        (self.has_old_grace_time, self.evidence_revision) = (false, None);
+        (self.has_old_grace_time, self.off_evidence_revision) = (false, None);
         self.state_machine
             .insert(Agent::new(self.setup.me, Arc::clone(&self.setup.config), renewed).aligned())
     }
@@ -297,7 +301,7 @@ impl EtcdEngine {
     }
 
     pub(super) fn note_service_stopped(&mut self, service: &mut Service) {
-        match self.moving_to() {
+        match self.switchover_target() {
             Some(_) => self.phase = ServicePhase::Stopped,
             None => self.restart_state_machine(service),
         }
@@ -324,7 +328,7 @@ impl EtcdEngine {
     }
 
     /// The record as the state machine has last seen it, which may be older than `self.record`.
-    pub(super) fn seen_record(&self) -> Option<VersionedRecord> {
+    pub(super) fn state_machine_record(&self) -> Option<VersionedRecord> {
         self.state_machine.as_ref()?.seen().copied()
     }
 
@@ -333,7 +337,7 @@ impl EtcdEngine {
             .is_some_and(|seen| seen.record.owner == self.setup.me)
     }
 
-    pub(super) fn moving_to(&self) -> Option<Node> {
+    pub(super) fn switchover_target(&self) -> Option<Node> {
         match self.switchover {
             Switchover::Moving { to, .. } => Some(to),
             _ => None,

@@ -17,14 +17,14 @@ use crate::supervisor::node::Context;
 use crate::supervisor::service::{Cause, CauseKind, Service};
 
 /// How long the target may take to say whether it can start.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+const TARGET_READINESS_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// After this many refused stops a switchover is given up. A refused stop is retried because the
 /// cause of the refusal may pass.
-const MAX_REFUSALS: u32 = 4;
+const MAX_REFUSED_STOPS: u32 = 4;
 
 /// How long a switchover that is not urgent waits for the store's lock.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+const STORE_LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl EtcdEngine {
     /// Passes an operator's request to the owner, and returns its id.
@@ -53,7 +53,7 @@ impl EtcdEngine {
                 cx,
                 notes::SWITCHOVER_REQUEST_NOTE,
                 Some(&request),
-                Lifetime::For(notes::REQUEST_TTL),
+                Lifetime::For(notes::SWITCHOVER_REQUEST_TTL),
             );
         }
         Ok(request.id)
@@ -78,7 +78,7 @@ impl EtcdEngine {
             && self.resume_switchover(service, cx.now).is_none()
             && let Some((request, cause)) = self.queued_switchover.take()
         {
-            self.ask_target(service, cx, request, cause);
+            self.ask_target_if_ready(service, cx, request, cause);
         }
         let Switchover::Asking {
             id,
@@ -104,7 +104,7 @@ impl EtcdEngine {
                 && cx
                     .node
                     .networks
-                    .lasting_fault(cx.now, &service.networks)
+                    .persistent_network_fault(cx.now, &service.networks)
                     .is_none() =>
             {
                 Err("the client network is back".into())
@@ -127,8 +127,8 @@ impl EtcdEngine {
             why: target.err(),
         };
         let to = reply.to.as_ref().and_then(|to| self.setup.members.node(to));
-        // A clean stop would hang like the container restart before it, so the recovery ladder
-        // takes over.
+        // The switchover's cause is a hung container restart, and a clean stop would hang as well.
+        // Marking the store as stuck makes the recovery ladder free it by force.
         if to.is_some() && cause.kind == CauseKind::Stuck {
             service.stuck_reason = Some(cause.text.clone());
         }
@@ -138,14 +138,15 @@ impl EtcdEngine {
         self.publish_switchover_reply(service, cx, reply);
     }
 
-    fn ask_target(
+    fn ask_target_if_ready(
         &mut self,
         service: &Service,
         cx: &mut Context<'_>,
         request: SwitchoverRequest,
         cause: Cause,
     ) {
-        // A peer that looks unfit is asked as well, because it may have recovered.
+        // If the request names no target and no peer's last status qualifies it, the first peer is
+        // asked anyway, because it may have recovered since it published that status.
         let to = request
             .to
             .or_else(|| self.choose_target(service, None, cause.kind).ok());
@@ -162,14 +163,14 @@ impl EtcdEngine {
             cx,
             notes::READINESS_QUESTION_NOTE,
             Some(&question),
-            Lifetime::For(notes::REQUEST_TTL),
+            Lifetime::For(notes::SWITCHOVER_REQUEST_TTL),
         );
         self.own_fault = cause.kind.is_fault().then(|| cause.reason(cx.me()));
         self.switchover = Switchover::Asking {
             id: question.id,
             to: question.node,
             cause,
-            until: cx.now + ANSWER_TIMEOUT,
+            until: cx.now + TARGET_READINESS_TIMEOUT,
         };
     }
 
@@ -181,13 +182,13 @@ impl EtcdEngine {
             .switchover_reply
             .as_ref()
             .filter(|reply| reply.why.is_none())?;
-        if self.last_answered_id.is_some()
+        if self.last_answered_switchover_id.is_some()
             || reply.epoch != Some(self.record?.record.epoch)
             || !self.is_owner()
         {
             return None;
         }
-        self.last_answered_id = Some(reply.id.clone());
+        self.last_answered_switchover_id = Some(reply.id.clone());
         let to = self.setup.members.node(reply.to.as_ref()?)?;
         tracing::info!(resource = %service.name, "resuming the switchover to {}", self.node_name(to));
         self.switchover = Switchover::moving(to, Cause::new(CauseKind::Requested, ""), now);
@@ -208,18 +209,18 @@ impl EtcdEngine {
         {
             let cause = Cause::new(CauseKind::Stuck, format!("the start failed: {why}"));
             self.yield_to(service, cx, &to, cause);
-            if self.moving_to().is_some() {
+            if self.switchover_target().is_some() {
                 self.restart_state_machine(service);
             }
         }
     }
 
     /// Stops the service if this node has reached neither its client network nor etcd for a whole
-    /// lease. A peer that still reaches etcd then takes over, which rule 5 would otherwise prevent
-    /// for ever.
+    /// lease, so that a peer which reaches etcd can take over. Otherwise the DRBD connection alone
+    /// would keep this node active for ever (rule 5 of `ha-arbiter`).
     pub(super) fn step_down_if_cut_off(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        // If a network switch has failed for all nodes, no peer reaches etcd either, and none could
-        // take over.
+        // Step down only if some peer still reaches etcd. If a network switch has failed for all
+        // nodes, no peer does, and none could take over.
         let lacks_etcd = |peer: &String| cx.host.lacks_etcd(service.resource.nodes[peer].address);
         let peer_could_take_over = self.phase == ServicePhase::Running
             && !service.peers.iter().all(lacks_etcd)
@@ -232,13 +233,15 @@ impl EtcdEngine {
         let Some(fault) = cx
             .node
             .networks
-            .lasting_fault(cx.now, &service.networks)
+            .persistent_network_fault(cx.now, &service.networks)
             .filter(|_| peer_could_take_over)
         else {
-            self.cut_off_since = None;
+            self.network_and_etcd_lost_since = None;
             return;
         };
-        if cx.now >= *self.cut_off_since.get_or_insert(cx.now) + self.setup.config.lease {
+        if cx.now
+            >= *self.network_and_etcd_lost_since.get_or_insert(cx.now) + self.setup.config.lease
+        {
             let why = format!("{fault}, and etcd is unreachable");
             service.step_down(cx, &why, true, Some(why.clone()));
         }
@@ -266,19 +269,19 @@ impl EtcdEngine {
             && cx
                 .node
                 .networks
-                .lasting_fault(cx.now, &service.networks)
+                .persistent_network_fault(cx.now, &service.networks)
                 .is_none();
         let is_obstructed = matches!(failure.kind, FailureKind::Refused | FailureKind::NotBegun);
         if network_is_back && is_obstructed && service.stuck_reason.is_none() {
             return self.abort_switchover(service, cx, "the client network is back");
         }
-        let is_necessary = service.must_move(cx, cause.kind);
+        let is_necessary = service.must_move_even_by_force(cx, cause.kind);
         let retry = match failure.kind {
-            FailureKind::NotBegun if is_necessary => service.waits_for_lock(cx),
-            FailureKind::NotBegun => cx.now < *since + LOCK_TIMEOUT,
+            FailureKind::NotBegun if is_necessary => service.should_keep_waiting_for_lock(cx),
+            FailureKind::NotBegun => cx.now < *since + STORE_LOCK_TIMEOUT,
             FailureKind::Refused => {
                 *refusals += 1;
-                *refusals < MAX_REFUSALS
+                *refusals < MAX_REFUSED_STOPS
             }
             _ => {
                 *partly_stopped = true;
@@ -341,9 +344,9 @@ impl EtcdEngine {
             cx,
             notes::SWITCHOVER_REPLY_NOTE,
             Some(&reply),
-            Lifetime::For(notes::REPLY_TTL),
+            Lifetime::For(notes::SWITCHOVER_REPLY_TTL),
         );
-        self.last_answered_id = Some(reply.id.clone());
+        self.last_answered_switchover_id = Some(reply.id.clone());
         service.status.heard = Some(reply);
     }
 }

@@ -22,13 +22,14 @@ pub(super) fn arbiter_view(
             .filter(|(_, peer)| peer.connected() && fits(peer));
         fitting.filter_map(|(name, _)| members.node(name)).collect()
     };
-    // A peer that has all data must also be UpToDate, because DRBD suspends writes only when it
-    // loses an UpToDate peer. Differences that an online verify has found are not missing writes,
-    // and do not matter here.
+    // A peer counts as in sync only while DRBD shows it as UpToDate, even if it has all data,
+    // because DRBD suspends writes only when it loses an UpToDate peer. Differences that an online
+    // verify has found are not missing writes, and do not count against the peer.
     let is_in_sync = |peer: &PeerFacts| peer.all_disks(Disk::UpToDate) && !peer.busy();
     let connected = connected_peers_where(&|_| true);
-    // A node that boots without its peers is only Consistent, because DRBD cannot know whether its
-    // data is the newest. The record knows that, so the disk counts as good here.
+    // The disk of a node that boots without its peers is only Consistent, because DRBD cannot know
+    // whether its data is the newest. The record in etcd decides that question, so a Consistent
+    // disk counts as usable while no peer is connected.
     let alone = connected.is_empty();
     let is_usable_disk = |disk: Disk| disk == Disk::UpToDate || (alone && disk == Disk::Consistent);
     let mut clean = connected_peers_where(&is_in_sync);

@@ -26,7 +26,7 @@ const FENCE_LOCK_LINGER: Duration = Duration::from_secs(5);
 
 /// How long a confirmation that a node is off serves stores that notice its failure later. With
 /// DRBD's default timeouts, the connections of two stores notice a failure up to 20.5 s apart.
-const CONFIRMATION_VALIDITY: Duration = Duration::from_secs(30);
+const OFF_CONFIRMATION_VALIDITY: Duration = Duration::from_secs(30);
 
 /// The revision of each store's record. Fencing evidence counts only for a record that was read
 /// before the fence job began.
@@ -37,7 +37,7 @@ pub(crate) struct Fencing {
     devices: BTreeMap<String, FenceDevice>,
     record_revisions: RecordRevisions,
     /// Until when each etcd session, by index, keeps the fence lock.
-    lock_until: BTreeMap<usize, Duration>,
+    fence_lock_held_until: BTreeMap<usize, Duration>,
 }
 
 #[derive(Default)]
@@ -50,16 +50,17 @@ struct FenceDevice {
     /// machine.
     misreports_power: bool,
     failure: Option<String>,
-    /// The record revisions for which the node is confirmed off, until `confirmed_until`.
-    confirmed_revisions: RecordRevisions,
-    confirmed_until: Duration,
+    /// For each store, the revision that its record had before the node was confirmed off. The
+    /// confirmation holds for these revisions only, and until `confirmed_off_until`.
+    confirmed_off_revisions: RecordRevisions,
+    confirmed_off_until: Duration,
 }
 
 #[derive(Default)]
 struct PowerAttempt {
     /// The power action that the waiting stores have asked for.
     action: Option<PowerAction>,
-    waiting: Vec<Name>,
+    waiting_stores: Vec<Name>,
     /// The revisions of all stores' records when the job began.
     record_revisions: RecordRevisions,
     running: bool,
@@ -85,8 +86,8 @@ impl Fencing {
     /// Whether `node` was recently confirmed off, after `store` had read its current record.
     pub(crate) fn is_confirmed_off(&self, now: Duration, node: &str, store: &str) -> bool {
         self.devices.get(node).is_some_and(|device| {
-            let revision = device.confirmed_revisions.get(store);
-            now < device.confirmed_until
+            let revision = device.confirmed_off_revisions.get(store);
+            now < device.confirmed_off_until
                 && !device.misreports_power
                 && revision.is_some()
                 && revision == self.record_revisions.get(store)
@@ -114,7 +115,7 @@ impl Fencing {
         let begins = has_no_conflict && !attempt.running && now >= attempt.not_before;
         if begins {
             attempt.action.get_or_insert(action);
-            attempt.waiting.push(store.clone());
+            attempt.waiting_stores.push(store.clone());
         }
         begins
     }
@@ -130,7 +131,7 @@ impl Fencing {
                 ..
             } = device;
             for attempt in [test, confirm, fence, power_on] {
-                if let Some((action, store)) = attempt.action.zip(attempt.waiting.first())
+                if let Some((action, store)) = attempt.action.zip(attempt.waiting_stores.first())
                     && !attempt.running
                 {
                     attempt.running = true;
@@ -147,7 +148,7 @@ impl Fencing {
             }
         }
         if !self.devices.values().any(|device| device.fence.running) {
-            self.lock_until.retain(|_, until| now < *until);
+            self.fence_lock_held_until.retain(|_, until| now < *until);
         }
         jobs
     }
@@ -166,7 +167,7 @@ impl Fencing {
         match result {
             Ok(Output::Power(Power::On)) => {
                 device.misreports_power = false;
-                device.confirmed_revisions.clear();
+                device.confirmed_off_revisions.clear();
             }
             Ok(Output::Power(Power::Off)) if connected && !device.misreports_power => {
                 device.misreports_power = true;
@@ -178,8 +179,8 @@ impl Fencing {
             Ok(Output::Fenced(evidence)) => {
                 tracing::info!("{evidence}");
                 device.failure = None;
-                device.confirmed_revisions = device.attempt(action).record_revisions.clone();
-                device.confirmed_until = now + CONFIRMATION_VALIDITY;
+                device.confirmed_off_revisions = device.attempt(action).record_revisions.clone();
+                device.confirmed_off_until = now + OFF_CONFIRMATION_VALIDITY;
             }
             Err(failure) if action == PowerAction::Fence => {
                 let text = format!("fencing of {node} failed: {}", failure.why);
@@ -198,7 +199,8 @@ impl Fencing {
         let pause = match action {
             PowerAction::Test if device.misreports_power => RETRY_AFTER_FAILURE,
             PowerAction::Test => DEVICE_TEST_INTERVAL,
-            // A store whose record has changed meanwhile needs new evidence.
+            // After a success the action may be repeated at once, because a store whose record
+            // changed while the job ran cannot use the result and needs a new job.
             _ if result.is_ok() => Duration::ZERO,
             PowerAction::ConfirmOff => POWER_POLL_INTERVAL,
             _ => RETRY_AFTER_FAILURE,
@@ -210,7 +212,7 @@ impl Fencing {
         let mut ended = std::mem::replace(device.attempt(action), next);
         ended
             .record_revisions
-            .retain(|store, _| ended.waiting.contains(store));
+            .retain(|store, _| ended.waiting_stores.contains(store));
         ended.record_revisions
     }
 
@@ -225,12 +227,13 @@ impl Fencing {
         }
     }
 
-    pub(crate) fn request_lock(&mut self, now: Duration, session: usize) {
-        self.lock_until.insert(session, now + FENCE_LOCK_LINGER);
+    pub(crate) fn request_fence_lock(&mut self, now: Duration, session: usize) {
+        self.fence_lock_held_until
+            .insert(session, now + FENCE_LOCK_LINGER);
     }
 
-    pub(crate) fn needs_lock(&self, session: usize) -> bool {
-        self.lock_until.contains_key(&session)
+    pub(crate) fn needs_fence_lock(&self, session: usize) -> bool {
+        self.fence_lock_held_until.contains_key(&session)
     }
 }
 
@@ -262,7 +265,7 @@ mod tests {
         let served = ["r1", "r2", "r3"].map(|store| fencing.is_confirmed_off(NOW, "node1", store));
         assert_eq!(served, [true, false, false]);
         assert!(!fencing.is_confirmed_off(NOW, "node3", "r1"));
-        assert!(!fencing.is_confirmed_off(CONFIRMATION_VALIDITY, "node1", "r1"));
+        assert!(!fencing.is_confirmed_off(OFF_CONFIRMATION_VALIDITY, "node1", "r1"));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::host::{Failure, FailureKind, Host, Job, JobId};
 
 /// On a busy node, a step of an operation may overrun its own deadline by this much.
-const STEP_OVERRUN: Duration = Duration::from_secs(60);
+const ALLOWED_STEP_OVERRUN: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct Jobs {
@@ -31,9 +31,11 @@ impl Jobs {
 
     /// Postpones the deadline of a job that has reported progress. Returns `None` if the job has
     /// already timed out.
-    pub(crate) fn extend(&mut self, id: JobId, step_ends: Duration) -> Option<&Job> {
+    pub(crate) fn extend_deadline(&mut self, id: JobId, step_ends: Duration) -> Option<&Job> {
         let (job, deadline) = self.running.get_mut(&id)?;
-        *deadline = step_ends.saturating_add(STEP_OVERRUN).max(*deadline);
+        *deadline = step_ends
+            .saturating_add(ALLOWED_STEP_OVERRUN)
+            .max(*deadline);
         Some(job)
     }
 

@@ -11,7 +11,7 @@ use crate::host::{Job, JobResult, Output};
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a network must stay down, or up again, before the change counts.
-const DAMPING: Duration = Duration::from_secs(10);
+const NETWORK_SETTLE_TIME: Duration = Duration::from_secs(10);
 
 /// How long a probe result is valid. After that, the network's state is unknown.
 const MAX_PROBE_AGE: Duration = Duration::from_secs(8);
@@ -22,7 +22,7 @@ pub(crate) struct Networks(BTreeMap<ClientNetwork, ProbedNetwork>);
 #[derive(Default)]
 struct ProbedNetwork {
     fault: Option<String>,
-    /// When the network's current state, up or down, will have lasted for [`DAMPING`].
+    /// When the network's current state, up or down, will have lasted for [`NETWORK_SETTLE_TIME`].
     stable_at: Duration,
     expires_at: Duration,
     next_probe_at: Duration,
@@ -35,7 +35,7 @@ struct ProbedNetwork {
 }
 
 /// The interfaces of a store's client networks, sorted by whether they have been up or down for at
-/// least [`DAMPING`].
+/// least [`NETWORK_SETTLE_TIME`].
 #[derive(Debug, Default)]
 pub(crate) struct NetworkStates {
     pub(crate) up: BTreeSet<String>,
@@ -62,7 +62,10 @@ impl NetworkStates {
 }
 
 impl Networks {
-    pub(crate) fn select<'a>(&mut self, used: impl Iterator<Item = &'a ClientNetwork>) {
+    pub(crate) fn set_probed_networks<'a>(
+        &mut self,
+        used: impl Iterator<Item = &'a ClientNetwork>,
+    ) {
         let mut known = std::mem::take(&mut self.0);
         for network in used {
             let state = || known.remove(network).unwrap_or_default();
@@ -127,7 +130,7 @@ impl Networks {
             return is_awaited;
         };
         if fault.is_some() != state.fault.is_some() {
-            state.stable_at = now + DAMPING;
+            state.stable_at = now + NETWORK_SETTLE_TIME;
             match &fault {
                 Some(fault) => tracing::warn!("{fault}"),
                 None => tracing::info!("the client network on {} is back", network.interface),
@@ -150,14 +153,19 @@ impl Networks {
             .find_map(|state| state.fault.as_deref())
     }
 
-    /// The first fault among `networks` that has lasted for at least [`DAMPING`].
-    pub(crate) fn lasting_fault(&self, now: Duration, networks: &[ClientNetwork]) -> Option<&str> {
+    /// The first fault among `networks` that has lasted for at least [`NETWORK_SETTLE_TIME`].
+    pub(crate) fn persistent_network_fault(
+        &self,
+        now: Duration,
+        networks: &[ClientNetwork],
+    ) -> Option<&str> {
         networks
             .iter()
             .find_map(|network| self.stable_state(now, network)?.fault.as_deref())
     }
 
-    /// Whether all `networks` are known to work, and none has recovered within [`DAMPING`].
+    /// Whether all `networks` are known to work, and none has recovered within
+    /// [`NETWORK_SETTLE_TIME`].
     pub(crate) fn all_networks_up(&self, now: Duration, networks: &[ClientNetwork]) -> bool {
         networks.iter().all(|network| {
             self.stable_state(now, network)

@@ -33,8 +33,8 @@ impl StartSlots {
         has_slot
     }
 
-    /// Notes that the operation of `store` has made progress.
-    pub(crate) fn extend(&mut self, now: Duration, store: &str) {
+    /// Postpones the expiry of the start slot of `store`, because its operation has made progress.
+    pub(crate) fn extend_deadline(&mut self, now: Duration, store: &str) {
         if let Some(until) = self.taken.get_mut(store) {
             *until = now + SLOT_TIMEOUT;
         }
@@ -87,7 +87,7 @@ mod tests {
     fn a_slow_start_keeps_its_slot_and_a_stalled_one_does_not() {
         let mut slots = full_slots();
         for n in 1..MAX_PARALLEL_STARTS {
-            slots.extend(SLOT_TIMEOUT / 2, &format!("r{n}"));
+            slots.extend_deadline(SLOT_TIMEOUT / 2, &format!("r{n}"));
         }
         assert_eq!(slots.dequeue_for_free_slots(SLOT_TIMEOUT), ["r16".into()]);
     }

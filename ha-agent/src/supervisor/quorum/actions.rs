@@ -16,7 +16,7 @@ use ha_failover::disarmed::Disarmed;
 use ha_failover::facts::Drbd;
 
 use super::state::{
-    QuorumEngine, has_given_up_connecting, set_silence_and_reset, state_machine_config,
+    QuorumEngine, has_given_up_connecting, set_kill_and_reset_deadline, state_machine_config,
 };
 use crate::host::{Failure, FailureKind, Operation};
 use crate::supervisor::node::Context;
@@ -25,16 +25,16 @@ use crate::supervisor::service::Service;
 impl QuorumEngine {
     pub(super) fn decide(&mut self, service: &mut Service, cx: &mut Context<'_>, drbd: &Drbd) {
         let config = state_machine_config(service);
-        // DRBD has demoted this node, and the store is still mounted shortly before the deadline.
-        // The store cannot write, so an eviction silences the containers and spares the node a
-        // reset.
+        // Evict the store if DRBD has demoted this node and the store is still mounted shortly
+        // before the watchdog's deadline. The store cannot write any more, and the eviction kills
+        // its containers, so the node need not be reset.
         if !self.observation.primary
-            && self.local.mounted
+            && self.local_state.mounted
             && cx.now + config.stop * 3 / 4 >= self.state_machine.until(&config)
         {
             return service.evict(cx, "DRBD has demoted it, and it has not stopped yet");
         }
-        if let Some(command) = &self.local.command {
+        if let Some(command) = &self.local_state.command {
             service.status.set_state(
                 AgentState::Busy,
                 format!("`failover {command}` is in progress"),
@@ -63,19 +63,19 @@ impl QuorumEngine {
         }
         // The containers were killed at a deadline, but this node may keep the store after all, so
         // the service must be started again.
-        if service.is_idle() && std::mem::take(&mut service.silenced) {
+        if service.is_idle() && std::mem::take(&mut service.containers_killed) {
             (self.service_incomplete, self.observation.whole) = (true, false);
         }
         let action = self.poll_state_machine(service, cx.now, self.observation);
         if action != Action::LetGo && has_given_up_connecting(drbd) {
-            service.bring_up(cx);
+            service.bring_drbd_up(cx);
         }
-        // This node's vote has come into doubt since the start began, so the start must be
-        // cancelled before it promotes.
+        // Cancel a start that has not promoted yet if the peer may no longer count this node's
+        // quorum vote. The peer could then have quorum alone, and both nodes would write.
         if service.is_starting() && !self.observation.primary && self.observation.uncounted {
             service.interrupt_operation(cx);
         }
-        self.settled = action == Action::Rest(WaitReason::Serves);
+        self.serves_with_quorum = action == Action::Rest(WaitReason::Serves);
         service.status.why = None;
         match action {
             Action::LetGo => self.step_down(service, cx, drbd),
@@ -94,7 +94,7 @@ impl QuorumEngine {
             now,
             Observation {
                 whole: true,
-                left: self.local.mounted,
+                left: self.local_state.mounted,
                 ..self.observation
             },
         );
@@ -111,18 +111,20 @@ impl QuorumEngine {
         if let Some(at) = self.state_machine.next_poll(now, &config, &seen) {
             service.schedule.wake_at(now, at);
         }
-        // A start includes the promotion, which may happen before the next reading shows it.
+        // A starting node needs the deadlines of a Primary, because the start may promote it before
+        // the next reading of DRBD shows the new role.
         let starting = service.is_starting() || action == Action::Take;
-        let may_answer_clients = seen.primary || self.local.mounted || starting;
-        set_silence_and_reset(
+        let may_answer_clients = seen.primary || self.local_state.mounted || starting;
+        set_kill_and_reset_deadline(
             service,
             may_answer_clients.then(|| self.state_machine.until(&config)),
         );
-        // A weak `quorum` setting leaves time for a clean stop while all nodes are connected,
-        // because DRBD promotes no peer then.
+        // An unsafe `quorum` setting makes this node step down. While all nodes are connected DRBD
+        // promotes no peer, so the containers may stop cleanly and need not be killed at once.
         let connected = |drbd: &Drbd| drbd.connected() && !drbd.lacks_quorum();
         let can_stop_cleanly = seen.quorum
-            || (self.weak_quorum.is_some() && service.drbd.as_deref().is_some_and(connected));
+            || (self.quorum_setting_problem.is_some()
+                && service.drbd.as_deref().is_some_and(connected));
         if action == Action::LetGo && (seen.served || !can_stop_cleanly) {
             service.deadlines.silence = Some(Duration::ZERO);
         }
@@ -138,8 +140,9 @@ impl QuorumEngine {
             let reason = service
                 .failover_reason()
                 .map(|lost| format!("{lost}; it has no quorum, and was not fenced"))
-                // A switchover would have started the store itself, so a former active peer must
-                // have stepped down.
+                // No peer is disconnected, so this is no failover, and a switchover would have
+                // started the store without this agent. If a peer was active before, it must
+                // therefore have stepped down.
                 .or_else(|| {
                     Some(format!(
                         "{} has stepped down, and was not fenced",
@@ -170,10 +173,11 @@ impl QuorumEngine {
         // The last active node restarts its own service even while disarmed.
         let is_failover = self.setup.last_active.as_deref() != Some(cx.me());
         let status = &service.status;
-        let why_not = if self.rejoin_queries.is_waiting(cx.now) {
+        let why_not = if self.disarmed_mode_queries.is_waiting(cx.now) {
             Some("checking whether the rejoined peers are disarmed".to_owned())
         } else if !is_failover {
-            (cx.now < self.yield_until).then(|| "leaving the store to a peer".to_owned())
+            (cx.now < self.leave_store_to_peer_until)
+                .then(|| "leaving the store to a peer".to_owned())
         } else {
             status
                 .unprotected
@@ -184,10 +188,14 @@ impl QuorumEngine {
             service.report_not_ready(&why);
             return false;
         }
-        // The boot id is part of the attempt's name, because a failover that crashes this node
-        // before it claims the store leaves the epoch unchanged, and must still count.
+        // The failover limit counts each attempt id once. The id includes the boot id, because a
+        // failover that crashes this node before it claims the store leaves the epoch unchanged,
+        // and the attempt after the reboot must count again.
         !is_failover
-            || service.count_failover(cx, &format!("{} {}", self.setup.boot_id, self.local.epoch))
+            || service.count_failover(
+                cx,
+                &format!("{} {}", self.setup.boot_id, self.local_state.epoch),
+            )
     }
 
     pub(super) fn start_failed(
@@ -217,7 +225,7 @@ impl QuorumEngine {
     }
 
     fn step_down(&self, service: &mut Service, cx: &mut Context<'_>, drbd: &Drbd) {
-        let why = if let Some(problem) = &self.weak_quorum {
+        let why = if let Some(problem) = &self.quorum_setting_problem {
             problem.clone()
         } else if service.primary {
             let lost = drbd.peers.iter().filter(|(_, peer)| !peer.connected());

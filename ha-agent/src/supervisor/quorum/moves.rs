@@ -14,7 +14,7 @@ use crate::supervisor::service::{Cause, CauseKind, Service};
 
 impl QuorumEngine {
     pub(super) fn advance_switchover(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        if !self.settled {
+        if !self.serves_with_quorum {
             (self.failed_nodes, self.switchover) = (None, SwitchoverStage::None);
         } else if self.failed_nodes.is_none() {
             self.failed_nodes = Some(FailedNodes::new());
@@ -41,7 +41,7 @@ impl QuorumEngine {
         self.switchover = SwitchoverStage::Running(cause);
     }
 
-    pub(super) fn check_target(
+    pub(super) fn ask_if_target_can_take_over(
         &mut self,
         service: &Service,
         cx: &mut Context<'_>,
@@ -52,7 +52,7 @@ impl QuorumEngine {
         self.switchover = SwitchoverStage::CheckingTarget(to.to_owned(), cause);
     }
 
-    pub(super) fn target_checked(&mut self, service: &mut Service, result: JobResult) {
+    pub(super) fn target_check_ended(&mut self, service: &mut Service, result: JobResult) {
         let SwitchoverStage::CheckingTarget(to, cause) =
             std::mem::replace(&mut self.switchover, SwitchoverStage::None)
         else {
@@ -88,8 +88,10 @@ impl QuorumEngine {
         match (cause.kind, failure.kind) {
             (kind, _) if is_obstructed => {
                 let is_locked = failure.kind == FailureKind::NotBegun;
-                if service.must_move(cx, kind) && !(is_locked && service.waits_for_lock(cx)) {
-                    self.check_target(service, cx, &to, cause);
+                if service.must_move_even_by_force(cx, kind)
+                    && !(is_locked && service.should_keep_waiting_for_lock(cx))
+                {
+                    self.ask_if_target_can_take_over(service, cx, &to, cause);
                 }
             }
             (kind, FailureKind::TimedOut) if kind.is_fault() => {
@@ -116,8 +118,8 @@ impl QuorumEngine {
 
     pub(super) fn failed_nodes_written(&mut self, service: &mut Service, result: JobResult) {
         if let SwitchoverStage::RecordingFailedNode(to, cause) = &self.switchover {
-            // The move continues after an error, because a store that cannot be written needs the
-            // move even more.
+            // The switchover continues even if the list of failed nodes could not be written to the
+            // store, because an unwritable store is one more reason to leave this node.
             if let Err(failure) = result {
                 tracing::warn!(resource = %service.name, "cannot record this node as failed: {}", failure.why);
             }
@@ -148,7 +150,7 @@ impl QuorumEngine {
         let until = match self.shutdown {
             ShutdownStage::NotBegun => {
                 tracing::info!(resource = %service.name, "system shutdown: stopping cleanly");
-                self.vote.peer_in_doubt_until().unwrap_or_default()
+                self.vote.peer_doubts_its_vote_until().unwrap_or_default()
             }
             ShutdownStage::Lingering(until) => until,
             ShutdownStage::Stopping => {
@@ -158,9 +160,9 @@ impl QuorumEngine {
                 return true;
             }
         };
-        // Stay active for now: once this node is gone, the peer can never become sure that its vote
-        // counts.
-        if self.settled && self.peer_in_doubt && cx.now < until {
+        // Delay the shutdown while the peer is not sure that its quorum vote counts. It can become
+        // sure only while this node is active, and would otherwise never take over.
+        if self.serves_with_quorum && self.peer_doubts_its_vote && cx.now < until {
             self.shutdown = ShutdownStage::Lingering(until);
             service.status.set_state(
                 AgentState::Stopping,

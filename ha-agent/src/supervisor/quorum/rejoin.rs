@@ -2,7 +2,7 @@
 //!
 //! A node that was away may have missed `failover disarm`, and would then take over against the
 //! operator's will. A promotion therefore waits for the answer of each newly connected peer, for at
-//! most [`FIRST_ANSWER_TIMEOUT`].
+//! most [`FIRST_MODE_ANSWER_TIMEOUT`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,21 +14,21 @@ use crate::supervisor::node::Context;
 use crate::supervisor::service::Service;
 
 /// How long a promotion waits for the first answer of a peer that has reconnected.
-const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const FIRST_MODE_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause before a failed query is repeated. The peer's sshd may start later than its DRBD.
 const QUERY_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The query about the disarmed mode for each connected peer that has an ssh address.
 #[derive(Default)]
-pub(super) struct RejoinQueries(BTreeMap<String, ModeQuery>);
+pub(super) struct DisarmedModeQueries(BTreeMap<String, ModeQuery>);
 
 struct ModeQuery {
-    awaited_until: Duration,
-    ask_at: Duration,
+    blocks_promotion_until: Duration,
+    next_query_at: Duration,
 }
 
-impl RejoinQueries {
+impl DisarmedModeQueries {
     pub(super) fn query_connected_peers(
         &mut self,
         service: &Service,
@@ -49,11 +49,11 @@ impl RejoinQueries {
             .filter(|peer| drbd.connected_to(peer) && has_ssh(peer))
         {
             let query = self.0.entry(peer.clone()).or_insert(ModeQuery {
-                awaited_until: cx.now + FIRST_ANSWER_TIMEOUT,
-                ask_at: cx.now,
+                blocks_promotion_until: cx.now + FIRST_MODE_ANSWER_TIMEOUT,
+                next_query_at: cx.now,
             });
-            if cx.now >= query.ask_at {
-                query.ask_at = Duration::MAX;
+            if cx.now >= query.next_query_at {
+                query.next_query_at = Duration::MAX;
                 service.submit(cx, StoreJob::SyncMode(peer.clone()));
             }
         }
@@ -70,15 +70,17 @@ impl RejoinQueries {
         let Some(query) = self.0.get_mut(&peer) else {
             return;
         };
-        query.awaited_until = Duration::ZERO;
+        query.blocks_promotion_until = Duration::ZERO;
         if let Err(failure) = result {
-            query.ask_at = now + QUERY_RETRY_DELAY;
+            query.next_query_at = now + QUERY_RETRY_DELAY;
             let why = failure.why;
             tracing::warn!(resource = %service.name, "{peer} did not report whether automatic failover is disarmed: {why}");
         }
     }
 
     pub(super) fn is_waiting(&self, now: Duration) -> bool {
-        self.0.values().any(|query| now < query.awaited_until)
+        self.0
+            .values()
+            .any(|query| now < query.blocks_promotion_until)
     }
 }

@@ -13,7 +13,7 @@ use crate::supervisor::node::Context;
 use crate::supervisor::service::Service;
 
 /// How often DRBD is asked why this node has no quorum.
-const EXPLAIN_INTERVAL: Duration = Duration::from_secs(10);
+const TRIAL_PROMOTION_INTERVAL: Duration = Duration::from_secs(10);
 
 const VOTE_PENDING: &str = "waiting until this node's quorum vote is sure to count";
 
@@ -35,7 +35,7 @@ impl QuorumEngine {
             },
         );
         let (name, status) = (&service.name, &mut service.status);
-        status.epoch = Some(self.local.epoch);
+        status.epoch = Some(self.local_state.epoch);
         status.owner.clone_from(&status.served_by);
         if status.served_by.is_some() {
             self.setup.last_active.clone_from(&status.served_by);
@@ -49,8 +49,8 @@ impl QuorumEngine {
             .map(str::to_owned)
             .collect();
         status.current.sort_unstable();
-        status.unprotected = match &self.weak_quorum {
-            Some(problem) => Some(kernel::explain_problem(
+        status.unprotected = match &self.quorum_setting_problem {
+            Some(problem) => Some(kernel::explain_setting_problem(
                 name,
                 problem,
                 "this node does not run the service",
@@ -58,7 +58,11 @@ impl QuorumEngine {
             None => kernel::protocol_problem(drbd)
                 .filter(|_| self.setup.synchronous)
                 .map(|problem| {
-                    kernel::explain_problem(name, &problem, "there is no automatic failover")
+                    kernel::explain_setting_problem(
+                        name,
+                        &problem,
+                        "there is no automatic failover",
+                    )
                 }),
         };
     }
@@ -91,7 +95,7 @@ impl QuorumEngine {
             && service.may_start(cx.now)
             && cx.now >= self.next_trial_promotion_at
         {
-            self.next_trial_promotion_at = cx.now + EXPLAIN_INTERVAL;
+            self.next_trial_promotion_at = cx.now + TRIAL_PROMOTION_INTERVAL;
             service.begin_operation(cx, Operation::ExplainQuorum, None);
         }
     }
@@ -101,7 +105,7 @@ impl QuorumEngine {
             (AgentState::Blocked, blocked)
         } else if !drbd.all_disks(Disk::UpToDate) {
             (AgentState::StandbyNotReady, WaitReason::NotFit.to_string())
-        } else if self.vote.in_doubt() {
+        } else if self.vote.own_vote_is_in_doubt() {
             (AgentState::StandbyNotReady, VOTE_PENDING.to_owned())
         } else {
             return service.status.set_standby(active);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ha_arbiter::quorum::{Agent, Config, Observation};
 use ha_failover::facts::{Disk, Drbd, PeerFacts};
 
-use super::rejoin::RejoinQueries;
+use super::rejoin::DisarmedModeQueries;
 use super::vote::VoteTracker;
 use crate::host::{FailedNodes, LocalState, QuorumSetup, StoreSetup};
 use crate::supervisor::kernel;
@@ -21,7 +21,8 @@ pub(super) enum SwitchoverStage {
     None,
     /// This node is being added to the store's failed nodes, so that the store does not return.
     RecordingFailedNode(String, Cause),
-    /// The failed nodes are written, and the switchover begins when the service is idle.
+    /// The write of the list of failed nodes has ended, and the switchover begins as soon as no
+    /// operation is running.
     Ready(String, Cause),
     /// The store cannot be stopped cleanly, so the target is asked whether it could take over. If
     /// it can, the recovery ladder frees the store by force.
@@ -44,24 +45,24 @@ pub(crate) struct QuorumEngine {
     pub(super) has_data: bool,
     pub(super) state_machine: Agent,
     pub(super) observation: Observation,
-    pub(super) local: LocalState,
+    pub(super) local_state: LocalState,
     pub(super) local_state_due_at: Duration,
     pub(super) vote: VoteTracker,
     /// The peer is not yet sure that its vote counts, so it would not take over if this node failed
     /// now.
-    pub(super) peer_in_doubt: bool,
+    pub(super) peer_doubts_its_vote: bool,
     /// Why the kernel's `quorum` setting is unsafe, if it is.
-    pub(super) weak_quorum: Option<String>,
-    pub(super) rejoin_queries: RejoinQueries,
+    pub(super) quorum_setting_problem: Option<String>,
+    pub(super) disarmed_mode_queries: DisarmedModeQueries,
     /// The service is fully started on this node, which has quorum.
-    pub(super) settled: bool,
+    pub(super) serves_with_quorum: bool,
     /// The last start has not completed, or containers were stopped since.
     pub(super) service_incomplete: bool,
     /// A command or a failed switchover has worked on the store. The operation journal must be read
     /// to learn whether that work was interrupted.
     pub(super) needs_journal_check: bool,
-    /// The service was stopped, although the ledger may still record this node as active if it
-    /// could not be written.
+    /// The agent has stopped the service. This overrides the ledger, which still records this node
+    /// as active if the stop could not write to it.
     pub(super) stopped_by_agent: bool,
     /// Why DRBD refused the last promotion.
     pub(super) promotion_refusal: Option<String>,
@@ -71,7 +72,7 @@ pub(crate) struct QuorumEngine {
     pub(super) failed_nodes: Option<FailedNodes>,
     pub(super) switchover: SwitchoverStage,
     /// Until when this node leaves the store to a peer after a forced stop.
-    pub(super) yield_until: Duration,
+    pub(super) leave_store_to_peer_until: Duration,
     pub(super) shutdown: ShutdownStage,
 }
 
@@ -92,24 +93,24 @@ impl QuorumEngine {
         );
         service.status.decides = true;
         if store.claimed {
-            set_silence_and_reset(service, Some(cx.now + config.stop));
+            set_kill_and_reset_deadline(service, Some(cx.now + config.stop));
         }
         QuorumEngine {
             setup: setup.clone(),
             has_data: service.resource.has_data(cx.me()),
             state_machine: Agent::new(cx.now),
             observation: Observation::default(),
-            local: LocalState {
+            local_state: LocalState {
                 claimed: store.claimed,
                 mounted: store.claimed,
                 ..LocalState::default()
             },
             local_state_due_at: Duration::ZERO,
             vote: VoteTracker::new(setup.counted, setup.detection),
-            peer_in_doubt: false,
-            weak_quorum: None,
-            rejoin_queries: RejoinQueries::default(),
-            settled: false,
+            peer_doubts_its_vote: false,
+            quorum_setting_problem: None,
+            disarmed_mode_queries: DisarmedModeQueries::default(),
+            serves_with_quorum: false,
             service_incomplete: store.interrupted,
             needs_journal_check: false,
             stopped_by_agent: false,
@@ -117,7 +118,7 @@ impl QuorumEngine {
             next_trial_promotion_at: Duration::ZERO,
             failed_nodes: None,
             switchover: SwitchoverStage::None,
-            yield_until: Duration::ZERO,
+            leave_store_to_peer_until: Duration::ZERO,
             shutdown: ShutdownStage::NotBegun,
         }
     }
@@ -131,10 +132,10 @@ impl QuorumEngine {
         reading_age: Duration,
     ) -> Observation {
         let nodes = service.resource.data_nodes();
-        self.weak_quorum = kernel::quorum_setting_problem(drbd, nodes.len());
-        self.peer_in_doubt = self
+        self.quorum_setting_problem = kernel::quorum_setting_problem(drbd, nodes.len());
+        self.peer_doubts_its_vote = self
             .vote
-            .peer_in_doubt_until()
+            .peer_doubts_its_vote_until()
             .is_some_and(|until| cx.now < until);
         let preferred = nodes.iter().take_while(|node| **node != cx.me());
         let preferred =
@@ -142,15 +143,15 @@ impl QuorumEngine {
         let quorum_lost_since_reading = reading_age > MAX_READING_INTERVAL
             && cx.host.announced(&service.name).is_some_and(|a| !a.quorum);
         let quorate = !drbd.lacks_quorum() && !quorum_lost_since_reading;
-        let local = &self.local;
+        let local = &self.local_state;
         Observation {
             primary: service.primary,
-            quorum: quorate && self.weak_quorum.is_none(),
+            quorum: quorate && self.quorum_setting_problem.is_none(),
             fit: drbd
                 .volumes
                 .values()
                 .all(|v| matches!(v.disk, Disk::UpToDate | Disk::Consistent)),
-            uncounted: self.vote.in_doubt(),
+            uncounted: self.vote.own_vote_is_in_doubt(),
             waits: !quorate && drbd.quorum.as_ref().is_some_and(|quorum| quorum.suspends),
             left: (local.claimed && !self.stopped_by_agent) || local.mounted,
             whole: local.claimed && local.mounted && !self.service_incomplete,
@@ -172,7 +173,7 @@ pub(super) fn state_machine_config(service: &Service) -> Config {
 
 /// Sets the time at which the host kills the containers and the watchdog resets the node. `None`
 /// lifts both deadlines.
-pub(super) fn set_silence_and_reset(service: &mut Service, at: Option<Duration>) {
+pub(super) fn set_kill_and_reset_deadline(service: &mut Service, at: Option<Duration>) {
     service.use_watchdog(
         Duration::from_secs(service.automatic().lease.as_secs() / 2),
         at,

@@ -17,8 +17,8 @@ use crate::host::{EventCounts, StateFile};
 pub(super) struct VoteTracker {
     detection_time: Duration,
     counted: Counted,
-    /// The value of [`Counted::sure_of`] that was last passed on to be saved, or `None` before the
-    /// first save by this process.
+    /// The data generation for which this node's vote is sure to count ([`Counted::sure_of`]), as
+    /// last passed on to be saved. The outer `None` means that this process has saved nothing yet.
     saved_generation: Option<Option<u64>>,
     /// The resource has exactly two replicas. With more, a numeric `quorum` setting keeps DRBD from
     /// continuing alone, so no vote is in doubt.
@@ -70,13 +70,13 @@ impl VoteTracker {
     }
 
     /// Whether the peer may keep quorum without this node.
-    pub(super) fn in_doubt(&self) -> bool {
+    pub(super) fn own_vote_is_in_doubt(&self) -> bool {
         self.has_two_replicas && self.counted.sure_of().is_none()
     }
 
-    /// Until when the peer's agent may doubt that its own vote counts, although its replica has all
-    /// data.
-    pub(super) fn peer_in_doubt_until(&self) -> Option<Duration> {
+    /// Until when the peer's agent may be unsure that its own quorum vote counts, and so would not
+    /// take over, although its replica has all data.
+    pub(super) fn peer_doubts_its_vote_until(&self) -> Option<Duration> {
         self.counted
             .sure_there(self.detection_time)
             .filter(|_| self.has_two_replicas)

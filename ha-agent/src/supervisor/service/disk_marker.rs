@@ -6,8 +6,8 @@
 //! marker must therefore stay set until the disk has all writes again.
 //!
 //! The marker is saved in the state directory, so that it outlasts a reboot. A failed save is
-//! retried. A detach waits for the save for at most [`SAVE_TIMEOUT`], because the state directory
-//! may be on the disk that hangs.
+//! retried. A detach waits for the save for at most [`MARKER_SAVE_TIMEOUT`], because the state
+//! directory may be on the disk that hangs.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::host::{JobResult, StateFile, StoreJob};
 use crate::supervisor::node::{Context, RETRY_DELAY};
 
 /// How long a detach waits for the marker to be saved, in case the state directory hangs.
-const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
+const MARKER_SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct DiskMarker {
     pub(crate) is_set: bool,
@@ -51,7 +51,7 @@ impl DiskMarker {
 
 impl Service {
     /// Sets or clears the disk marker, and saves it. Returns whether the marker is saved, or
-    /// [`SAVE_TIMEOUT`] has passed since it changed.
+    /// [`MARKER_SAVE_TIMEOUT`] has passed since it changed.
     pub(crate) fn set_disk_marker(&mut self, cx: &mut Context<'_>, is_set: bool) -> bool {
         let marker = &mut self.disk_marker;
         if std::mem::replace(&mut marker.is_set, is_set) != is_set {
@@ -60,7 +60,7 @@ impl Service {
         if marker.saved_value == is_set && marker.next_save_at != Duration::MAX {
             return true;
         }
-        let is_overdue = cx.now >= marker.changed_at + SAVE_TIMEOUT;
+        let is_overdue = cx.now >= marker.changed_at + MARKER_SAVE_TIMEOUT;
         if cx.now >= marker.next_save_at {
             marker.next_save_at = Duration::MAX;
             self.submit(cx, StoreJob::Save(StateFile::DiskFailed(is_set)));

@@ -4,30 +4,34 @@ use std::time::Duration;
 
 use ha_failover::agent::{FailoverTimes, ResourceStatus};
 
-/// DRBD notices a node's failure within this time after its heartbeats have stopped. A later loss
-/// of the active node is a separate failure, whose downtime does not begin at that alarm.
+/// How long missed heartbeats may serve as the beginning of a downtime. DRBD notices a node's
+/// failure within this time, so a later loss of the active node is a separate failure.
 const HEARTBEAT_ALARM_VALIDITY: Duration = Duration::from_secs(8);
 
 #[derive(Default)]
 pub(crate) struct DowntimeTimer {
     /// Since when no node has been active.
-    since: Option<Duration>,
-    silent_since: Option<Duration>,
+    no_active_node_since: Option<Duration>,
+    heartbeats_stopped_at: Option<Duration>,
     start_began: Duration,
 }
 
 impl DowntimeTimer {
     pub(crate) fn observe(&mut self, now: Duration, any_active: bool) {
-        let silent_since = self
-            .silent_since
+        let heartbeats_stopped_at = self
+            .heartbeats_stopped_at
             .filter(|at| now < *at + HEARTBEAT_ALARM_VALIDITY);
-        self.since = (!any_active).then(|| self.since.or(silent_since).unwrap_or(now));
+        self.no_active_node_since = (!any_active).then(|| {
+            self.no_active_node_since
+                .or(heartbeats_stopped_at)
+                .unwrap_or(now)
+        });
     }
 
     /// Notes that the active node has sent no heartbeat since `at`. If that node has failed, the
     /// downtime began at `at`.
     pub(crate) fn note_missed_heartbeat(&mut self, at: Duration) {
-        self.silent_since = Some(at);
+        self.heartbeats_stopped_at = Some(at);
     }
 
     pub(crate) fn begin_start(&mut self, now: Duration) {
@@ -36,7 +40,7 @@ impl DowntimeTimer {
 
     /// Logs and publishes the times of a start that has succeeded.
     pub(crate) fn finish_start(&self, now: Duration, status: &mut ResourceStatus) {
-        let Some(since) = self.since else {
+        let Some(since) = self.no_active_node_since else {
             return;
         };
         let elapsed = [since, self.start_began].map(|at| now.saturating_sub(at));

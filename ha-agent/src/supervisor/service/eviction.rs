@@ -47,7 +47,7 @@ impl Service {
     pub(crate) fn continue_eviction(&mut self, cx: &mut Context<'_>) {
         match &mut self.eviction {
             Eviction::Due(at) if cx.now >= *at => {
-                (self.eviction, self.silenced) = (Eviction::Running, true);
+                (self.eviction, self.containers_killed) = (Eviction::Running, true);
                 self.submit(cx, StoreJob::Evict);
             }
             Eviction::Done { deactivate_at } if cx.now >= *deactivate_at => {

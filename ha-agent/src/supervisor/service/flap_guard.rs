@@ -12,7 +12,7 @@ use ha_failover::recovery::Policy;
 use crate::host::FlapCounts;
 
 /// How long a failover or a power-on counts towards its limit.
-const HOUR: Duration = Duration::from_secs(3600);
+const FLAP_COUNT_WINDOW: Duration = Duration::from_secs(3600);
 
 /// How often fenced nodes are switched on within an hour. A node that keeps failing stays off.
 const MAX_POWER_ONS: usize = 3;
@@ -56,8 +56,9 @@ impl FlapGuard {
 
     pub(crate) fn start_failed(&mut self, policy: &Policy, now: Duration, why: String) {
         self.counts.failures = self.counts.failures.saturating_add(1);
-        // The first pause is twice that of a container restart, so that there is time to stop the
-        // store and for a peer to try.
+        // Pause automatic starts. Adding 1 to the count makes the first pause twice as long as that
+        // before a container restart, which leaves time to stop the store and for a peer to start
+        // it.
         self.pause = Some((
             now + policy.pause(self.counts.failures.saturating_add(1)),
             why,
@@ -75,16 +76,16 @@ impl FlapGuard {
     ///
     /// `at` is the time of day, because no other clock lasts over a reboot. If that clock jumps,
     /// failovers are forgotten too early.
-    pub(crate) fn may_take_over(
+    pub(crate) fn count_failover_within_limit(
         &mut self,
         name: &str,
         now: Duration,
         at: SystemTime,
         limit: u32,
     ) -> bool {
-        let age = |then: &SystemTime| at.duration_since(*then).unwrap_or(HOUR);
+        let age = |then: &SystemTime| at.duration_since(*then).unwrap_or(FLAP_COUNT_WINDOW);
         let all = &mut self.counts.takeovers;
-        all.retain(|(_, then)| age(then) < HOUR);
+        all.retain(|(_, then)| age(then) < FLAP_COUNT_WINDOW);
         if limit == 0 || all.iter().any(|(known, _)| known == name) {
             return true;
         }
@@ -98,7 +99,7 @@ impl FlapGuard {
             .max()
             .unwrap_or_default();
         let why = format!("this node has reached its failover limit ({limit} in an hour)");
-        self.pause = Some((now + HOUR.saturating_sub(oldest), why));
+        self.pause = Some((now + FLAP_COUNT_WINDOW.saturating_sub(oldest), why));
         false
     }
 
@@ -118,7 +119,10 @@ impl FlapGuard {
 
     pub(crate) fn may_switch_on(&mut self, at: SystemTime) -> bool {
         let all = &mut self.counts.power_ons;
-        all.retain(|then| at.duration_since(*then).is_ok_and(|age| age < HOUR));
+        all.retain(|then| {
+            at.duration_since(*then)
+                .is_ok_and(|age| age < FLAP_COUNT_WINDOW)
+        });
         all.len() < MAX_POWER_ONS
     }
 
@@ -129,7 +133,7 @@ impl FlapGuard {
     }
 
     /// Returns the counts for saving, if they have changed since the last call.
-    pub(crate) fn take_unsaved(&mut self) -> Option<FlapCounts> {
+    pub(crate) fn take_unsaved_counts(&mut self) -> Option<FlapCounts> {
         (self.counts != self.saved_counts).then(|| {
             self.saved_counts.clone_from(&self.counts);
             self.saved_counts.clone()
@@ -147,7 +151,9 @@ mod tests {
     fn restart(guard: &mut FlapGuard) {
         *guard = FlapGuard::new(
             "r0",
-            guard.take_unsaved().unwrap_or(guard.saved_counts.clone()),
+            guard
+                .take_unsaved_counts()
+                .unwrap_or(guard.saved_counts.clone()),
         );
     }
 
@@ -170,17 +176,22 @@ mod tests {
             restart(&mut guard);
         }
         guard.resume();
-        assert_eq!(guard.take_unsaved(), Some(FlapCounts::default()));
+        assert_eq!(guard.take_unsaved_counts(), Some(FlapCounts::default()));
     }
 
     #[test]
     fn failover_over_the_hourly_limit_waits_until_the_oldest_has_expired() {
         let guard = &mut FlapGuard::new("r0", FlapCounts::default());
-        let minutes = |minutes: u32| HOUR / 60 * minutes;
+        let minutes = |minutes: u32| FLAP_COUNT_WINDOW / 60 * minutes;
         let takes = |guard: &mut FlapGuard, epoch: u64, minute: u32| {
             restart(guard);
             let now = minutes(minute);
-            guard.may_take_over(&epoch.to_string(), now, SystemTime::UNIX_EPOCH + now, 2)
+            guard.count_failover_within_limit(
+                &epoch.to_string(),
+                now,
+                SystemTime::UNIX_EPOCH + now,
+                2,
+            )
         };
         // The second attempt at epoch 3 does not count, and the failover at minute 0 has expired by
         // minute 60.
@@ -199,7 +210,7 @@ mod tests {
         guard.resume();
         assert!(takes(guard, 9, 71) && takes(guard, 11, 72));
         assert!(takes(guard, 13, 5), "the clock was set back");
-        assert!((0..100).all(|epoch| guard.may_take_over(
+        assert!((0..100).all(|epoch| guard.count_failover_within_limit(
             &epoch.to_string(),
             NOW,
             SystemTime::now(),

@@ -21,7 +21,7 @@ pub(crate) enum LockWait {
 impl Service {
     /// Call this after each stop that found the store locked. Returns `true` if the stop should be
     /// retried, and `false` when only force can free the store.
-    pub(crate) fn waits_for_lock(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(crate) fn should_keep_waiting_for_lock(&mut self, cx: &mut Context<'_>) -> bool {
         let stop_deadlines = self.resource.containers.iter().map(|c| c.stop_deadline);
         let max_wait = stop_deadlines.fold(MIN_LOCK_WAIT, Duration::max);
         match *self.lock_wait.get_or_insert(LockWait::Since(cx.now)) {

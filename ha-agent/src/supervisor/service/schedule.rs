@@ -11,15 +11,18 @@ use std::time::Duration;
 /// without a reading.
 const MAX_READING_WAIT: Duration = Duration::from_millis(500);
 
-/// Whether a reading of DRBD has begun, or arrived, since the last invalidation.
+/// Whether a reading of DRBD has begun, or arrived, since [`Schedule::invalidate_readings`] last
+/// ruled out the earlier readings.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum ReadingFreshness {
     #[default]
-    /// No reading has begun since the invalidation.
+    /// Every reading of DRBD so far began before the last [`Schedule::invalidate_readings`].
     Stale,
-    /// A reading has begun since the invalidation, and has not arrived yet.
+    /// A reading of DRBD began after the last [`Schedule::invalidate_readings`], and has not
+    /// arrived yet.
     Requested,
-    /// The last reading began after the invalidation.
+    /// The newest reading of DRBD began after the last [`Schedule::invalidate_readings`], so the
+    /// store may use it.
     Fresh,
 }
 
@@ -35,7 +38,7 @@ pub(crate) struct Schedule {
     /// a reading.
     reading_wait: Option<(Duration, Duration)>,
     /// The reading that is under way includes the store's local state.
-    reading_local_state: bool,
+    reading_includes_local_state: bool,
     /// The store's local state (ledger, mount and lock) was requested with the last reading.
     pub(crate) has_local_state: bool,
 }
@@ -56,8 +59,9 @@ impl Schedule {
         self.needs_new_reading = true;
     }
 
-    /// Rules out every reading of DRBD that has already begun, and asks for a new reading. Rule 4
-    /// of `ha-arbiter` depends on this: see the module's documentation.
+    /// Rules out every reading of DRBD that has already begun, and asks for a new reading. An older
+    /// reading could show a peer as UpToDate that has missed writes since, and the peer would
+    /// wrongly be recorded as current (rule 4 of `ha-arbiter`).
     pub(crate) fn invalidate_readings(&mut self) {
         (self.freshness, self.needs_new_reading) = (ReadingFreshness::Stale, true);
     }
@@ -66,16 +70,16 @@ impl Schedule {
         self.needs_new_reading || self.new_reading_under_way
     }
 
-    pub(crate) fn reading_began(&mut self, reading_local_state: bool) {
+    pub(crate) fn reading_began(&mut self, reading_includes_local_state: bool) {
         self.new_reading_under_way |= std::mem::take(&mut self.needs_new_reading);
-        self.reading_local_state = reading_local_state;
+        self.reading_includes_local_state = reading_includes_local_state;
         if self.freshness == ReadingFreshness::Stale {
             self.freshness = ReadingFreshness::Requested;
         }
     }
 
     pub(crate) fn reading_arrived(&mut self) {
-        self.has_local_state = self.reading_local_state;
+        self.has_local_state = self.reading_includes_local_state;
         if std::mem::take(&mut self.new_reading_under_way) {
             self.wake();
         }
@@ -95,7 +99,7 @@ impl Schedule {
 
     /// If a step without a reading of DRBD is due, returns how long the store has waited for a
     /// reading.
-    pub(crate) fn step_without_reading_due(&mut self, now: Duration) -> Option<Duration> {
+    pub(crate) fn waited_time_if_step_is_overdue(&mut self, now: Duration) -> Option<Duration> {
         let (since, step_at) = self
             .reading_wait
             .get_or_insert((now, now + MAX_READING_WAIT));

@@ -67,8 +67,8 @@ impl Service {
             .note_missed_heartbeat(cx.now.saturating_sub(heartbeat.timeout));
         if self.status.state == AgentState::Standby
             && self.status.engine.is_none()
-            // Unless the two are in sync, this node may have the only good replica, which a
-            // reconnect would overwrite.
+            // Disconnect only while this node is in sync with the active peer. Otherwise this node
+            // may have the only good replica, which the resync after a reconnect would overwrite.
             && self.drbd.as_ref().is_some_and(|drbd| drbd.in_sync_with(&peer))
             // With quorum only the first standby disconnects: all standbys get the alarm, but the
             // active node can spare only one vote.

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use ha_failover::placement::{self, Automatic};
 
-/// The timer of a failback. It waits until the preferred node has been eligible for `calm`. After a
-/// failback that did not last, it waits twice as long as before.
+/// The timer of a failback. It waits until the preferred node has been able to take over for the
+/// placement's `calm` time. If the store left that node again soon after the last failback, it
+/// waits twice as long as before.
 #[derive(Clone, Debug)]
 pub(super) struct Failback {
     /// How long the preferred node must be eligible, or `None` if failback is disabled.
-    calm: Option<Duration>,
+    required_calm_time: Option<Duration>,
     healthy_since: Option<Duration>,
     /// When the last failback was due, and how long the wait before it was.
     last_failback: Option<(Duration, Duration)>,
@@ -19,20 +20,20 @@ impl Failback {
     pub(super) fn new(automatic: &Automatic) -> Self {
         let is_enabled = automatic.failback == placement::Failback::WhenCalm;
         Failback {
-            calm: is_enabled.then_some(automatic.calm),
+            required_calm_time: is_enabled.then_some(automatic.calm),
             healthy_since: None,
             last_failback: None,
         }
     }
 
     pub(super) fn is_enabled(&self) -> bool {
-        self.calm.is_some()
+        self.required_calm_time.is_some()
     }
 
     /// Whether a failback is due at `now`. `healthy` means that the service runs well on this node
     /// and that the preferred node could take it over.
     pub(super) fn observe(&mut self, now: Duration, healthy: bool) -> bool {
-        let Some(calm) = self.calm.filter(|_| healthy) else {
+        let Some(calm) = self.required_calm_time.filter(|_| healthy) else {
             self.healthy_since = None;
             return false;
         };
@@ -56,7 +57,7 @@ mod tests {
 
     fn failback(calm: Option<u64>) -> Failback {
         Failback {
-            calm: calm.map(Duration::from_secs),
+            required_calm_time: calm.map(Duration::from_secs),
             healthy_since: None,
             last_failback: None,
         }

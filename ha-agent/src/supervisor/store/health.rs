@@ -27,7 +27,8 @@ const STANDBY_DETACH_DELAY: Duration = Duration::from_secs(10);
 struct Probe {
     due_at: Duration,
     running: bool,
-    /// Something else has worked on the containers since the probe began, so its result is ignored.
+    /// An operation, a command or a change of role or settings may have affected the containers
+    /// since the probe began, so its result is ignored.
     result_is_stale: bool,
 }
 
@@ -80,7 +81,7 @@ impl Health {
         self.probe_containers_now();
     }
 
-    pub(super) fn reset_with_backoff(&mut self) {
+    pub(super) fn reset_including_backoff(&mut self) {
         self.restarts = Restarts::default();
         self.reset();
     }
@@ -116,7 +117,10 @@ impl Health {
                 why.unwrap_or("the local disk has failed or was detached"),
             ));
         }
-        let network = cx.node.networks.lasting_fault(cx.now, &service.networks);
+        let network = cx
+            .node
+            .networks
+            .persistent_network_fault(cx.now, &service.networks);
         network
             .map(|why| Cause::new(CauseKind::Network, why))
             .or_else(|| self.container_fault.clone())
@@ -128,7 +132,8 @@ impl Health {
         service.disk_marker.detaching = self.detaching;
         if service.drbd.is_none() || lacks_disk(service) {
             (self.failed_disk_probes, service.disk_fault) = (0, None);
-            // A store that runs on a peer's disk can still become read-only.
+            // Without a local disk a standby has nothing to probe. A Primary goes on probing,
+            // because a file system that runs on a peer's disk can still become read-only.
             if !service.primary {
                 return;
             }
@@ -147,10 +152,11 @@ impl Health {
             self.detach(service, cx);
         }
         if self.storage.due_at.is_zero() {
-            self.storage.due_at = self.next_probe(service, cx.now);
+            self.storage.due_at = self.next_probe_time(service, cx.now);
         }
         if !self.storage.running && cx.now >= self.storage.due_at {
-            (self.storage.running, self.storage.due_at) = (true, self.next_probe(service, cx.now));
+            (self.storage.running, self.storage.due_at) =
+                (true, self.next_probe_time(service, cx.now));
             let has_disk = !lacks_disk(service);
             service.submit(cx, StoreJob::ProbeStorage { has_disk });
         }
@@ -264,7 +270,7 @@ impl Health {
         }
         if service.is_idle() && !self.containers.running && cx.now >= self.containers.due_at {
             self.containers = Probe {
-                due_at: self.next_probe(service, cx.now),
+                due_at: self.next_probe_time(service, cx.now),
                 running: true,
                 result_is_stale: false,
             };
@@ -314,7 +320,8 @@ impl Health {
             (self.container_fault, service.last_operation_hung) = (None, false);
             service.clear_stuck();
         } else if self.failed_disk_probes > 0 {
-            // The local disk is failing its probes, and a restart would hang on that disk too.
+            // Restart no container while the local disk fails its probes, because the restart would
+            // hang on that disk too.
             return;
         }
         let recovery =
@@ -339,7 +346,7 @@ impl Health {
             .take_if(|cause| cause.kind == CauseKind::Stuck);
     }
 
-    fn next_probe(&self, service: &Service, now: Duration) -> Duration {
+    fn next_probe_time(&self, service: &Service, now: Duration) -> Duration {
         next_multiple(now + self.probe_offset, service.automatic().probe_every) - self.probe_offset
     }
 }

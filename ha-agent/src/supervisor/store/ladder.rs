@@ -32,7 +32,7 @@ impl RecoveryLadder {
         cx: &mut Context<'_>,
     ) {
         let Some(why) = service.stuck_reason.clone() else {
-            (self.evict_at, service.escalated) = (None, false);
+            (self.evict_at, service.forced_recovery_active) = (None, false);
             return;
         };
         let target = match &service.status.disarmed {
@@ -54,7 +54,7 @@ impl RecoveryLadder {
                     FORCED_STOP_TIMEOUT
                 }
         });
-        service.escalated = true;
+        service.forced_recovery_active = true;
         service.schedule.wake_at(cx.now, evict_at);
         let cause = Cause::new(CauseKind::Stuck, &why);
         let reason = cause.reason(cx.me());

@@ -12,9 +12,9 @@ use crate::supervisor::engine::Engine;
 use crate::supervisor::node::Context;
 use crate::supervisor::service::{Cause, CauseKind, Service};
 
-/// The pause before a second move for the same kind of fault. It doubles up to `calm`, so that a
-/// fault which follows the store cannot bounce it between the nodes.
-const FIRST_MOVE_PAUSE: Duration = Duration::from_secs(15);
+/// The pause before a second move for the same kind of fault. It doubles up to the placement's
+/// `calm` time, so that a fault which recurs on every node cannot bounce the store between them.
+const INITIAL_PAUSE_BETWEEN_MOVES: Duration = Duration::from_secs(15);
 
 /// The pause before a switchover that found the store locked is attempted again.
 const LOCKED_STORE_PAUSE: Duration = Duration::from_secs(5);
@@ -50,8 +50,8 @@ impl Relocation {
         cause: Cause,
     ) {
         let mut last_attempt = self.attempts.get(&cause.kind).copied();
-        // A switchover that found the store locked has moved nothing, so only the short pause
-        // applies.
+        // If the last switchover found the store locked, it has moved nothing. Forget that attempt
+        // after [`LOCKED_STORE_PAUSE`], so that the longer pause between moves does not apply.
         last_attempt
             .take_if(|(at, _)| service.lock_wait.is_some() && cx.now >= *at + LOCKED_STORE_PAUSE);
         // Try the next peer if the switchover to the last target has failed, or if a failing
@@ -82,10 +82,10 @@ impl Relocation {
                     .to_owned()
             }
             Ok(to) => {
-                let calm = service.automatic().calm.max(FIRST_MOVE_PAUSE);
+                let calm = service.automatic().calm.max(INITIAL_PAUSE_BETWEEN_MOVES);
                 let pause = match last_attempt {
                     Some((at, pause)) if cx.now < at + pause + calm => calm.min(2 * pause),
-                    _ => FIRST_MOVE_PAUSE,
+                    _ => INITIAL_PAUSE_BETWEEN_MOVES,
                 };
                 self.attempts.insert(cause.kind, (cx.now, pause));
                 warn!(resource = %service.name, "requesting a switchover to {to}: {}", cause.text);

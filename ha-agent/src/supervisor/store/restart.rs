@@ -9,7 +9,7 @@ use ha_failover::{Resource, Trouble};
 use crate::host::ProbeFailures;
 
 /// How many times the wait before failed nodes are tried again can double.
-const MAX_DOUBLINGS: u32 = 6;
+const MAX_RETRY_WAIT_DOUBLINGS: u32 = 6;
 
 /// The recovery actions that follow from a probe of the containers.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -27,16 +27,16 @@ pub(super) struct Restarts {
     attempts: BTreeMap<String, Attempts>,
     /// Whether all containers passed the last probe, and since when the probes have had that
     /// result.
-    health_since: Option<(bool, Duration)>,
+    probe_verdict_since: Option<(bool, Duration)>,
     /// How many times in a row the list of failed nodes was cleared while the fault persisted.
-    failed_rounds: u32,
+    failed_node_retry_rounds: u32,
 }
 
 impl Restarts {
-    /// Resets the restart counts after a move. `failed_rounds` is kept, so that a fault which
-    /// follows the store moves it less and less often.
+    /// Resets the containers' restart counts after the store has moved. `failed_node_retry_rounds`
+    /// is kept, so that a fault which recurs on every node moves the store less and less often.
     pub(super) fn reset_after_move(&mut self) {
-        (self.attempts, self.health_since) = Default::default();
+        (self.attempts, self.probe_verdict_since) = Default::default();
     }
 
     pub(super) fn observe(
@@ -83,18 +83,23 @@ impl Restarts {
     /// Whether the containers have been healthy, or unhealthy, for so long that the nodes on which
     /// they failed may be tried again.
     fn may_retry_failed_nodes(&mut self, policy: &Policy, now: Duration, healthy: bool) -> bool {
-        self.health_since
+        self.probe_verdict_since
             .take_if(|(was_healthy, _)| *was_healthy != healthy);
-        let (_, since) = self.health_since.get_or_insert((healthy, now));
-        let failed_rounds = if healthy { 0 } else { self.failed_rounds };
-        if now.saturating_sub(*since) < policy.calm().saturating_mul(1 << failed_rounds) {
+        let (_, since) = self.probe_verdict_since.get_or_insert((healthy, now));
+        let failed_node_retry_rounds = if healthy {
+            0
+        } else {
+            self.failed_node_retry_rounds
+        };
+        if now.saturating_sub(*since) < policy.calm().saturating_mul(1 << failed_node_retry_rounds)
+        {
             return false;
         }
         *since = now;
-        self.failed_rounds = if healthy {
+        self.failed_node_retry_rounds = if healthy {
             0
         } else {
-            MAX_DOUBLINGS.min(failed_rounds + 1)
+            MAX_RETRY_WAIT_DOUBLINGS.min(failed_node_retry_rounds + 1)
         };
         true
     }
