@@ -195,19 +195,22 @@ pub struct Agent {
     pub(crate) lease: Option<Lease>,
     /// When the last renewal was sent that the engine has confirmed.
     pub(crate) confirmed_renewal_at: Duration,
-    /// The latest time that counts as a renewal without a response to this process: a connection to
-    /// every possible successor (rule 5), or the renewal that an earlier process has stored.
+    /// The latest lease renewal that the engine has not confirmed to this process. It is either a
+    /// time at which this node was connected to every peer that could take over (rule 5), or the
+    /// renewal that an earlier agent process has stored.
     pub(crate) implied_renewal_at: Duration,
     /// When the engine last returned the record, from a read or a swap.
     pub(crate) record_read_at: Duration,
     /// The record's revision at which the owner's lease was found to have ended.
-    pub(crate) vacant_revision: Option<Revision>,
-    /// When `vacant_revision` last changed. A standby's grace period starts at this time.
-    pub(crate) vacant_since: Duration,
-    /// No other node can have renewed its lease after this time, so a new owner counts its wait for
-    /// the former owner from here.
-    pub(crate) takeover_wait_from: Duration,
-    /// No peer can have counted a connection to this node as a renewal (rule 5) after this time.
+    pub(crate) lease_expired_revision: Option<Revision>,
+    /// When `lease_expired_revision` last changed. A standby's grace period starts at this time.
+    pub(crate) lease_expired_since: Duration,
+    /// The time from which a new owner waits one lease before it becomes Primary. The former owner
+    /// cannot have renewed its lease after this time.
+    pub(crate) takeover_wait_started_at: Duration,
+    /// When a peer was last seen as Primary, or a connection was last lost. A peer counts its
+    /// connection to this node as a lease renewal (rule 5), but cannot have done so after this
+    /// time.
     pub(crate) last_peer_contact_at: Duration,
     /// The peer's last renewal and its client lease, from [`Agent::report_silence`].
     pub(crate) peer_silence: Option<Silence>,
@@ -217,33 +220,35 @@ pub struct Agent {
     /// Disconnected peers that DRBD has marked as Outdated, from [`Agent::set_outdated`].
     pub(crate) outdated_peers: Nodes,
     /// [`Drbd::losses`] at the last poll. A different value means that a connection was lost since.
-    pub(crate) losses_at_last_poll: u64,
+    pub(crate) connection_losses_at_last_poll: u64,
     /// Whether a peer was Primary at the last poll. It starts as `true`, because a new process
     /// cannot know what was connected before.
     pub(crate) saw_primary_peer: bool,
-    /// The other nodes that may be current, including the effects of older requests that may still
-    /// arrive.
+    /// The peers that the record lists as current, or may list once an unanswered request of this
+    /// node reaches the engine.
     pub(crate) possibly_current_peers: Nodes,
-    /// Nodes whose fencing was confirmed after the record was read at `fenced_revision`.
+    /// Nodes whose fencing was confirmed after the record was read at `fencing_evidence_revision`.
     pub(crate) fenced_nodes: Nodes,
     /// The only revision of the record for which `fenced_nodes` is valid.
-    pub(crate) fenced_revision: Revision,
+    pub(crate) fencing_evidence_revision: Revision,
     /// The current nodes that this process has just written with [`Request::MarkOutdated`]. Any
     /// further request clears the value. [`Action::Serve`] and [`Action::ResumeIo`] each consume
     /// it.
-    pub(crate) just_recorded_current: Option<Nodes>,
+    pub(crate) just_written_current_nodes: Option<Nodes>,
     /// The node to which a requested switchover moves the service.
     switchover_target: Option<Node>,
-    /// A response has arrived that no poll has acted on yet. Acting on it comes before the next
-    /// periodic request, which would otherwise always be due when responses are slow.
+    /// The engine has sent a response that no poll has acted on yet. The next poll acts on the
+    /// response before it sends a periodic request. With a slow engine, such a request is always
+    /// due, and the agent would otherwise do nothing else.
     pub(crate) has_unused_response: bool,
     pub(crate) last_response_at: Duration,
     /// Periodic requests fall on multiples of their interval. See [`Agent::aligned`].
-    aligns_requests: bool,
+    aligns_periodic_requests: bool,
     /// Until this time, [`Agent::confirm_first`] lets a Primary with an expired lease wait for the
     /// engine.
-    confirm_deadline: Duration,
-    /// Whether the last poll acted although a renewal was due.
+    startup_confirmation_deadline: Duration,
+    /// Whether the last poll put off a due lease renewal, to return a local action or a refusal
+    /// first.
     pub(crate) renewal_postponed: bool,
 }
 
@@ -268,28 +273,29 @@ impl Agent {
             confirmed_renewal_at: Duration::ZERO,
             implied_renewal_at: renewed,
             record_read_at: Duration::ZERO,
-            vacant_revision: None,
-            vacant_since: Duration::ZERO,
-            takeover_wait_from: Duration::ZERO,
+            lease_expired_revision: None,
+            lease_expired_since: Duration::ZERO,
+            takeover_wait_started_at: Duration::ZERO,
             last_peer_contact_at: Duration::ZERO,
             peer_silence: None,
             leaves_network: false,
             outdated_peers: Nodes::NONE,
-            losses_at_last_poll: 0,
+            connection_losses_at_last_poll: 0,
             saw_primary_peer: true,
             fenced_nodes: Nodes::NONE,
-            fenced_revision: Revision::NONE,
-            just_recorded_current: None,
+            fencing_evidence_revision: Revision::NONE,
+            just_written_current_nodes: None,
             switchover_target: None,
             has_unused_response: false,
             last_response_at: Duration::ZERO,
-            aligns_requests: false,
-            confirm_deadline: Duration::ZERO,
+            aligns_periodic_requests: false,
+            startup_confirmation_deadline: Duration::ZERO,
             renewal_postponed: false,
         }
     }
 
-    /// When the last confirmed renewal was sent. The next process needs this value.
+    /// When this node last renewed the owner's lease. Store this time, and pass it to
+    /// [`Agent::new`] after a restart of the agent, so that a running service continues.
     #[must_use]
     pub fn renewed(&self) -> Duration {
         self.confirmed_renewal_at.max(self.implied_renewal_at)
@@ -313,10 +319,14 @@ impl Agent {
     ///
     /// It has no effect with more than two nodes, where a third one could resync them.
     pub fn set_outdated(&mut self, nodes: Nodes) {
-        self.outdated_peers = if self.is_pair() { nodes } else { Nodes::NONE };
+        self.outdated_peers = if self.has_two_nodes() {
+            nodes
+        } else {
+            Nodes::NONE
+        };
     }
 
-    /// The record as this node knows it.
+    /// The ownership record as this node last read or wrote it, or `None` if it must be read again.
     #[must_use]
     pub fn seen(&self) -> Option<&VersionedRecord> {
         self.last_record.as_ref()
@@ -346,10 +356,10 @@ impl Agent {
             .last_record
             .is_some_and(|seen| seen.revision == revision)
         {
-            if self.fenced_revision != revision {
+            if self.fencing_evidence_revision != revision {
                 self.fenced_nodes = Nodes::NONE;
             }
-            self.fenced_revision = revision;
+            self.fencing_evidence_revision = revision;
             self.fenced_nodes = self.fenced_nodes.with(node);
         }
     }
@@ -369,8 +379,8 @@ impl Agent {
     /// Keeps the fencing evidence valid at `revision`, which this node's own `swap` has produced.
     /// The swap's comparison proves that no other node changed the record in between.
     fn carry_fencing_evidence_over(&mut self, swap: &Swap, revision: Revision) {
-        if self.fenced_revision == swap.expect {
-            self.fenced_revision = revision;
+        if self.fencing_evidence_revision == swap.expect {
+            self.fencing_evidence_revision = revision;
         }
     }
 
@@ -381,15 +391,15 @@ impl Agent {
     /// [`until`](Self::until), so it never makes a node miss that deadline.
     pub fn confirm_first(&mut self, now: Duration) {
         if now >= self.until() {
-            self.confirm_deadline = now + 2 * self.config.patience;
+            self.startup_confirmation_deadline = now + 2 * self.config.patience;
         }
     }
 
-    /// Whether [`confirm_first`](Self::confirm_first) still waits for the engine. Meanwhile
+    /// Whether [`confirm_first`](Self::confirm_first) still waits for the engine. While it waits,
     /// [`until`](Self::until) is in the past, and must not be given to a watchdog.
     #[must_use]
     pub fn is_confirming(&self, now: Duration) -> bool {
-        now < self.confirm_deadline && now >= self.until()
+        now < self.startup_confirmation_deadline && now >= self.until()
     }
 
     /// Decides what to do at `now`.
@@ -416,11 +426,11 @@ impl Agent {
             Ok(seen) => seen,
             Err(action) => return action,
         };
-        let renewal_due_at = self.next_due(self.confirmed_renewal_at, self.config.renew);
-        // DRBD's state may be readable again in a moment. A new request would discard the last
-        // response before `poll` could act on it.
+        let renewal_due_at = self.next_request_due_at(self.confirmed_renewal_at, self.config.renew);
+        // Hold back the next request briefly, because DRBD's state may soon be readable again. A
+        // new request would discard the engine's last response before `poll` could act on it.
         let may_wait =
-            self.has_unused_response && (!primary || self.lease_outlasts_extra_request(now));
+            self.has_unused_response && (!primary || self.has_time_for_request_before_renewal(now));
         if may_wait && now < self.last_response_at + self.config.renew / 2 {
             return Action::Wait(None);
         }
@@ -432,15 +442,15 @@ impl Agent {
             Some(lease) if primary && now >= renewal_due_at => {
                 self.start_request(now, Request::Renew(lease))
             }
-            _ if now >= self.next_due(self.record_read_at, self.config.renew) => {
+            _ if now >= self.next_request_due_at(self.record_read_at, self.config.renew) => {
                 self.start_request(now, Request::Observe)
             }
             _ => Action::Wait(None),
         }
     }
 
-    /// Returns the record, or as the error an action that takes priority: stepping down, reading
-    /// the record, or waiting for the engine.
+    /// Returns the ownership record on which this poll can decide. `Err` holds an action that must
+    /// come first: stepping down, reading the record, or waiting for the engine.
     fn record_to_act_on(
         &mut self,
         now: Duration,
@@ -462,7 +472,7 @@ impl Agent {
         match self.last_record {
             Some(seen) => Ok(seen),
             None if self.record_absent
-                && now < self.next_due(self.record_read_at, self.config.renew) =>
+                && now < self.next_request_due_at(self.record_read_at, self.config.renew) =>
             {
                 Err(Action::Wait(Some(Refused::NoRecord)))
             }
@@ -493,8 +503,9 @@ impl Agent {
                 self.handle_own_swap(now, &swap, seen);
                 self.lease = Some(lease);
                 self.confirmed_renewal_at = pending_request.sent_at;
-                self.takeover_wait_from = now;
-                // The former owner may have renewed between the last read and this change.
+                self.takeover_wait_started_at = now;
+                // Forget when the former owner last renewed its lease: it may have renewed again
+                // between this node's last read and this acquisition.
                 self.peer_silence = None;
             }
             (Request::Renew(_), Answer::Renewed) => {
@@ -506,7 +517,7 @@ impl Agent {
             }
             (Request::MarkOutdated(swap), Answer::Seen(Some(seen))) => {
                 self.handle_own_swap(now, &swap, seen);
-                self.just_recorded_current = Some(swap.record.current);
+                self.just_written_current_nodes = Some(swap.record.current);
             }
             (Request::MarkCurrent(swap), Answer::Seen(Some(seen))) => {
                 self.handle_own_swap(now, &swap, seen);
@@ -530,8 +541,9 @@ impl Agent {
             Request::Observe | Request::Renew(_) => {}
             Request::MarkOutdated(_) | Request::MarkCurrent(_) => self.last_record = None,
             Request::Acquire(_) | Request::Release(_) => {
-                // Without a lease, an owner must acquire again. That swap changes the revision, so
-                // every request that is still in flight fails its comparison.
+                // Dropping the lease makes this node send a new `Acquire` if it is the owner. That
+                // swap changes the record's revision, so the unanswered request can no longer take
+                // effect.
                 self.last_record = None;
                 self.lease = None;
                 self.switchover_target = None;
@@ -545,9 +557,9 @@ impl Agent {
         self.tickets_issued += 1;
         let ticket = Ticket(self.tickets_issued);
         if let Request::Acquire(swap) | Request::MarkCurrent(swap) = request {
-            self.add_possibly_current(swap.record.current);
+            self.add_possibly_current_peers(swap.record.current);
         }
-        self.just_recorded_current = None;
+        self.just_written_current_nodes = None;
         self.has_unused_response = false;
         self.pending_request = Some(PendingRequest {
             ticket,
@@ -559,13 +571,13 @@ impl Agent {
 
     fn handle_record_read(&mut self, now: Duration, seen: Option<VersionedRecord>) {
         self.remember_record(now, seen);
-        if seen.is_none_or(|seen| seen.revision != self.fenced_revision) {
+        if seen.is_none_or(|seen| seen.revision != self.fencing_evidence_revision) {
             self.fenced_nodes = Nodes::NONE;
         }
-        // A read never shrinks the set of possible successors, because an older request that makes
-        // nodes current may still reach the engine.
+        // A read only adds to the peers that could take over. It removes none, because an
+        // unanswered request that records a peer as current may still reach the engine.
         if let Some(seen) = seen {
-            self.add_possibly_current(seen.record.current);
+            self.add_possibly_current_peers(seen.record.current);
         }
     }
 
@@ -579,16 +591,17 @@ impl Agent {
 
     /// Stores the record that the engine has returned, and drops the state that it contradicts.
     fn remember_record(&mut self, now: Duration, seen: Option<VersionedRecord>) {
-        let vacant_revision = seen.filter(|seen| !seen.held).map(|seen| seen.revision);
-        if self.vacant_revision != vacant_revision {
-            self.vacant_revision = vacant_revision;
-            self.vacant_since = now;
+        let lease_expired_revision = seen.filter(|seen| !seen.held).map(|seen| seen.revision);
+        if self.lease_expired_revision != lease_expired_revision {
+            self.lease_expired_revision = lease_expired_revision;
+            self.lease_expired_since = now;
         }
         if seen.is_none_or(|seen| seen.record.owner != self.me) {
             self.lease = None;
         }
-        // Another owner means that a switchover has ended, even if its response was lost. The
-        // switchover must not start again when this node becomes the owner later.
+        // If the record names another owner, a requested switchover is over, even if the engine's
+        // response was lost. Clear its target, so that the switchover does not start again when
+        // this node next becomes the owner.
         if seen.is_some_and(|seen| seen.record.owner != self.me) {
             self.switchover_target = None;
         }
@@ -598,19 +611,20 @@ impl Agent {
     }
 
     /// Counts `nodes` among the peers that could take over, to which rule 5 requires a connection.
-    fn add_possibly_current(&mut self, nodes: Nodes) {
+    fn add_possibly_current_peers(&mut self, nodes: Nodes) {
         self.possibly_current_peers = self.possibly_current_peers.and(nodes).without(self.me);
     }
 
     /// Updates the times that depend on DRBD's connections: the start of the wait for a former
     /// owner, and the renewal that rule 5 implies.
     fn track_connections(&mut self, now: Duration, drbd: &Drbd) {
-        // If another Primary was connected until now, it may have served until now.
-        if self.saw_primary_peer || self.losses_at_last_poll != drbd.losses {
-            (self.takeover_wait_from, self.last_peer_contact_at) = (now, now);
+        // A peer that was Primary at the last poll, or whose connection was lost since, may have
+        // answered clients until now. So the wait for that peer's lease to end starts again.
+        if self.saw_primary_peer || self.connection_losses_at_last_poll != drbd.losses {
+            (self.takeover_wait_started_at, self.last_peer_contact_at) = (now, now);
         }
         self.saw_primary_peer = !drbd.primaries.is_empty();
-        self.losses_at_last_poll = drbd.losses;
+        self.connection_losses_at_last_poll = drbd.losses;
         // Rule 5: DRBD refuses a second Primary among connected nodes, so a connection to every
         // possible successor counts as a renewal. DRBD notices a failed link up to `loss` late, so
         // the renewal is dated back by that time.

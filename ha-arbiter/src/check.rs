@@ -30,11 +30,13 @@ pub(crate) enum Broken {
     LookedBeforeRead,
     /// The owner resumes I/O after it has only read the record, without writing it.
     ResumedByReading,
-    /// Before all writes are resumed, only the lost nodes are recorded as outdated.
+    /// Before resume-io, the owner records only the disconnected peers as outdated, instead of all
+    /// peers.
     ResumedForTheLostOnly,
     /// The response to an older request is accepted as the response to the latest request.
     AnyTicket,
-    /// DRBD uses the answer of a handler that it called for an earlier loss.
+    /// DRBD accepts the result of a fence-peer handler although the peer has reconnected since the
+    /// handler was called.
     OldVerdict,
     /// I/O stays suspended after the fence-peer handler has failed, because the agent never resumes
     /// it.
@@ -46,11 +48,12 @@ pub(crate) enum Broken {
     InTheWindow,
     /// A node that becomes Primary serves at once, without reading the record again.
     ServedUnconfirmed,
-    /// The renewal counts from the time of its answer.
+    /// The owner counts its lease from the response to a renewal, instead of from the request.
     CountedFromAnswer,
     /// A node that hangs is not reset.
     NoWatchdog,
-    /// The answer of a former leader to a renewal is accepted.
+    /// The engine confirms every renewal without checking who holds the lease, as a former etcd
+    /// leader may do for a keep-alive.
     KeepAliveAlone,
     /// Two clocks may differ by more than the margin.
     NoMargin,
@@ -58,13 +61,15 @@ pub(crate) enum Broken {
     LossNoticedLate,
     /// Proof that a node is off is kept when the record has changed since.
     OldProof,
-    /// A new owner does not restart its wait when the former owner was connected meanwhile.
+    /// A new owner does not restart its wait for the former owner's lease, although that node was
+    /// connected as Primary during the wait.
     WaitNotBegunAgain,
     /// A missing heartbeat is taken as proof that the node is off.
     AlarmIsEvidence,
     /// A node that is not current takes over although it does not see all nodes.
     InSyncWithOnePeer,
-    /// A node that has taken the record relies on the owner's silence in a read from before.
+    /// A new owner relies on the former owner's last renewal as it was read before the takeover,
+    /// instead of reading it again.
     SilenceNotReadAgain,
     /// The engine confirms a renewal that no other node can see.
     RenewalUnseen,
@@ -80,7 +85,7 @@ thread_local! {
 }
 
 /// Whether the test on this thread breaks `rule`.
-pub(crate) fn is_broken(rule: Broken) -> bool {
+pub(crate) fn is_rule_broken(rule: Broken) -> bool {
     BROKEN_RULE.get() == Some(rule)
 }
 
@@ -96,7 +101,7 @@ pub(crate) fn is_check_skipped(comparison: Refused) -> bool {
 }
 
 /// Runs `check` with a rule broken.
-pub(crate) fn with_broken<T>(rule: Broken, check: impl FnOnce() -> T) -> T {
+pub(crate) fn with_broken_rule<T>(rule: Broken, check: impl FnOnce() -> T) -> T {
     BROKEN_RULE.set(Some(rule));
     let result = check();
     BROKEN_RULE.set(None);

@@ -32,7 +32,7 @@ pub trait Engine {
     fn mark_current(&mut self, swap: &Swap) -> Result<VersionedRecord>;
 }
 
-/// A request of one of the state machines.
+/// A request to the [`Engine`], from the agent or the fence-peer handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Request {
     /// [`Engine::observe`].
@@ -56,7 +56,7 @@ pub enum Answer {
     Seen(Option<VersionedRecord>),
     /// The changed record, and the lease.
     Acquired(VersionedRecord, Lease),
-    /// The lease counts from the moment of the request.
+    /// The lease was renewed. Its new term counts from the time at which the request was sent.
     Renewed,
     /// A comparison failed: nothing was changed.
     #[doc(alias = "Conflict")]

@@ -66,7 +66,7 @@ pub use session::{Event, Lifetime, Session, SessionConfig};
 ///
 /// [`ErrorKind::Config`] for invalid options.
 pub fn server_versions(options: &EtcdOptions) -> Result<Vec<(String, Result<String>)>> {
-    Ok(Http::new(options.clone())?.versions())
+    Ok(Http::new(options.clone())?.server_versions())
 }
 
 /// The record of one resource in etcd.
@@ -88,7 +88,7 @@ pub struct Etcd {
     /// The number of voting members, or `None` if etcd does not list them to this user.
     voters: Option<usize>,
     /// The length of the owner's lease as etcd has granted it, if that is longer than requested.
-    longer_lease: Option<Duration>,
+    overlong_granted_lease: Option<Duration>,
 }
 
 /// A value that an agent shares with its peers, stored beside the record.
@@ -108,7 +108,8 @@ const OWNER_KEY: &str = "owner";
 const NOTES_PREFIX: &str = "notes/";
 /// The key that a node writes when it finds etcd restored from a backup, to warn the other nodes.
 const RESTORED_KEY: &str = "restored";
-/// A key that never exists. Deleting it turns a read into a write, which cannot be stale.
+/// A key that never exists. Adding its deletion to a read transaction makes etcd treat the
+/// transaction as a write, whose result cannot be stale.
 const BARRIER_KEY: &str = "barrier";
 
 /// The name of the note that has the last record that was [forgotten](Etcd::forget): a JSON object,
@@ -118,7 +119,8 @@ pub const FORGOTTEN: &str = "forgotten";
 /// The owner's lease that this connection has acquired.
 #[derive(Clone, Copy, Debug)]
 struct HeldLease {
-    /// The token for the state machine: the revision at which the owner's key was written.
+    /// The value by which the agent names this lease: the revision at which the owner's key was
+    /// written.
     lease: Lease,
     etcd_id: i64,
 }
@@ -150,9 +152,10 @@ impl Etcd {
             (key(RECORD_KEY), key(OWNER_KEY), options.single_witness);
         let machine = options.machine_id.clone();
         let mut http = Http::new(options)?;
-        http.restore_marker = Some(json!({"key": key(RESTORED_KEY), "value": encode_base64(me)}));
+        http.restore_marker_request =
+            Some(json!({"key": key(RESTORED_KEY), "value": encode_base64(me)}));
         http.barrier_operation = Some(json!({"requestDeleteRange": {"key": key(BARRIER_KEY)}}));
-        let voters = http.voters()?;
+        let voters = http.count_voters()?;
         suitability::check_voters(voters, single_witness)?;
         Ok(Etcd {
             http,
@@ -166,7 +169,7 @@ impl Etcd {
             notes: BTreeMap::new(),
             lease: None,
             voters,
-            longer_lease: None,
+            overlong_granted_lease: None,
         })
     }
 
@@ -174,7 +177,7 @@ impl Etcd {
     #[must_use]
     pub fn cost(&self) -> Option<String> {
         let voters_warning = suitability::voters_warning(self.voters);
-        let lease_warning = self.longer_lease.map(suitability::lease_warning);
+        let lease_warning = self.overlong_granted_lease.map(suitability::lease_warning);
         let all: Vec<_> = voters_warning.into_iter().chain(lease_warning).collect();
         (!all.is_empty()).then(|| all.join("; "))
     }
@@ -183,12 +186,12 @@ impl Etcd {
     /// [`EtcdOptions::known`].
     #[must_use]
     pub fn known(&self) -> Option<Known> {
-        self.http.known()
+        self.http.known_cluster()
     }
 
     /// Merges what another connection [knows](Etcd::known) about the same resource.
     pub fn learn(&mut self, known: Known) {
-        self.http.learn(known);
+        self.http.merge_known_cluster(known);
     }
 
     /// Deletes the record and the owner's lease, which disables automatic failover until a new
@@ -219,8 +222,8 @@ impl Etcd {
             if record.is_null() {
                 return Ok(current(&found(1)["value"]));
             }
-            // The fence-peer handler may change the record meanwhile, so the deletion compares the
-            // revision and the loop retries.
+            // The fence-peer handler may change the record after the read above. So the record is
+            // deleted only if its revision is unchanged, and otherwise the loop reads it again.
             let unchanged = json!([{
                 "key": self.record_key, "target": "MOD", "result": "EQUAL", "modRevision": record["mod_revision"],
             }]);
@@ -301,7 +304,7 @@ impl Etcd {
             ));
         }
         let revision = parse_u64(&answer["header"]["revision"])?;
-        self.http.check_record(revision)?;
+        self.http.check_record_revision(revision)?;
         Ok((revision, answer))
     }
 
@@ -362,21 +365,27 @@ impl Engine for Etcd {
         for (name, found) in keys.iter().filter(|(name, _)| *name != RECORD_KEY) {
             let text = decode_text(&found["value"])?;
             let me = self.members.name(self.me).unwrap_or_default();
-            suitability::check_writer(&text, &self.resource, me, self.machine.as_deref())?;
+            suitability::reject_duplicate_node_name(
+                &text,
+                &self.resource,
+                me,
+                self.machine.as_deref(),
+            )?;
             if let Some(name) = name.strip_prefix(NOTES_PREFIX) {
                 let revision = parse_u64(&found["mod_revision"])?;
                 self.notes.insert(name.to_owned(), Note { text, revision });
             }
         }
         let Some(record) = keys.get(RECORD_KEY) else {
-            // The note `FORGOTTEN` has replaced the last record, so its revision reveals a restore.
+            // Without a record, check the revision of the note `FORGOTTEN`, which replaced the
+            // record. If it is older than a record seen before, etcd was restored from a backup.
             if let Some(forgotten) = self.notes.get(FORGOTTEN) {
-                self.http.check_record(forgotten.revision)?;
+                self.http.check_record_revision(forgotten.revision)?;
             }
             return Ok(None);
         };
         let revision = parse_u64(&record["mod_revision"])?;
-        self.http.check_record(revision)?;
+        self.http.check_record_revision(revision)?;
         let record = decode_record(&record["value"], &self.members, &self.resource)?;
         Ok(Some(versioned_record(
             record,
@@ -387,7 +396,7 @@ impl Engine for Etcd {
 
     fn acquire(&mut self, swap: &Swap) -> Result<(VersionedRecord, Lease)> {
         let (id, lasts) = self.grant_lease(swap.record.lease)?;
-        self.longer_lease = Some(lasts).filter(|lasts| *lasts > swap.record.lease);
+        self.overlong_granted_lease = Some(lasts).filter(|lasts| *lasts > swap.record.lease);
         let name = self.members.name(self.me).unwrap_or_default();
         let owner = OwnerValue {
             epoch: swap.record.epoch,
@@ -397,7 +406,8 @@ impl Engine for Etcd {
         let value = encode_base64(owner.to_json());
         let owner =
             json!({"requestPut": {"key": self.owner_key, "value": value, "lease": id.to_string()}});
-        // The forgotten record's list of current nodes is out of date once there is an owner again.
+        // Delete the copy of the record that `forget` has kept: its list of current nodes is out of
+        // date once there is an owner again.
         let forgotten_key = encode_base64(format!("{}{NOTES_PREFIX}{FORGOTTEN}", self.key_prefix));
         let delete_forgotten = json!({"requestDeleteRange": {"key": forgotten_key}});
         match self.compare_and_swap(swap, &[owner, delete_forgotten]) {
@@ -409,8 +419,8 @@ impl Engine for Etcd {
                 Ok((versioned_record(swap.record, revision, true), lease))
             }
             Err(error) => {
-                // After any error but a conflict the swap may have happened, so the new lease is
-                // left to expire.
+                // Revoke the new lease only after a failed comparison. After any other error the
+                // swap may have happened and attached the owner's key to that lease.
                 if error.kind() == ErrorKind::Lost {
                     self.revoke_lease(id);
                 }
@@ -436,7 +446,8 @@ impl Engine for Etcd {
             {"key": self.owner_key, "target": "MOD", "result": "EQUAL", "modRevision": lease.0.to_string()},
             {"key": self.owner_key, "target": "LEASE", "result": "EQUAL", "lease": id},
         ]);
-        // Without a read in the transaction, any member would answer from its local state.
+        // The transaction includes a read, which makes it linearizable. With comparisons alone, an
+        // etcd member would answer from its local state, which may be stale.
         let read = json!([{"requestRange": {"key": self.owner_key}}]);
         let confirm = json!({"compare": compare, "success": read, "failure": read});
         let confirmed = self.http.send_checked("kv/txn", &confirm, Retry::Yes)?;

@@ -98,9 +98,10 @@ pub enum WaitReason {
     NotFit,
     /// The peer may keep quorum without this node.
     NotCounted,
-    /// The old owner may come back, or a preferred node may take over.
+    /// This node waits before it takes over, because the previous active node may return or a
+    /// preferred node may take over.
     Grace,
-    /// The last attempt was refused a moment ago.
+    /// This node waits to retry a promotion that was just refused.
     Refused,
 }
 
@@ -144,16 +145,16 @@ pub struct Agent {
     /// Since when this node could take over and no connected node is active. The grace period
     /// starts at this time.
     could_take_over_since: Option<Duration>,
-    /// Since when this node has been Primary, or has had part of the service, without being a
-    /// Primary with quorum.
+    /// When this node stopped being a Primary with quorum, while it is still Primary or still has
+    /// part of the service.
     quorum_lost_since: Option<Duration>,
     /// The earliest time for the next promotion attempt.
-    retry_at: Duration,
+    next_promotion_at: Duration,
     /// When this node was last a Primary with quorum, or a Secondary with no part of the service.
     /// The watchdog's deadline counts from this time.
     last_safe_at: Duration,
-    /// The last delay of [`Agent::promotion_refused`].
-    backoff: Duration,
+    /// The delay that [`Agent::promotion_refused`] last set before the next promotion attempt.
+    promotion_backoff: Duration,
 }
 
 impl Agent {
@@ -163,16 +164,16 @@ impl Agent {
         Agent {
             could_take_over_since: None,
             quorum_lost_since: None,
-            retry_at: Duration::ZERO,
+            next_promotion_at: Duration::ZERO,
             last_safe_at: now,
-            backoff: Duration::ZERO,
+            promotion_backoff: Duration::ZERO,
         }
     }
 
     /// Decides what to do, given the observation at `now`.
     pub fn poll(&mut self, now: Duration, config: &Config, seen: &Observation) -> Action {
         if seen.primary || seen.served {
-            self.backoff = Duration::ZERO;
+            self.promotion_backoff = Duration::ZERO;
         }
         if seen.primary && seen.quorum {
             (
@@ -182,7 +183,7 @@ impl Agent {
             ) = (None, None, now);
             return match seen.whole {
                 true => Action::Rest(WaitReason::Serves),
-                false if now < self.retry_at => Action::Rest(WaitReason::Refused),
+                false if now < self.next_promotion_at => Action::Rest(WaitReason::Refused),
                 false => Action::Take,
             };
         }
@@ -217,7 +218,7 @@ impl Agent {
         self.could_take_over_since.get_or_insert(now);
         if self.grace_ends(config, seen).is_some_and(|end| now < end) {
             Action::Rest(WaitReason::Grace)
-        } else if now < self.retry_at {
+        } else if now < self.next_promotion_at {
             Action::Rest(WaitReason::Refused)
         } else {
             Action::Take
@@ -232,14 +233,16 @@ impl Agent {
 
     /// Delays the next promotion, after a refusal or while another command works on the resource.
     pub fn refused(&mut self, now: Duration, config: &Config) {
-        self.retry_at = now + config.pause;
+        self.next_promotion_at = now + config.pause;
     }
 
     /// Delays the next promotion after DRBD has refused one: by 50 ms at first, doubling up to
     /// [`Config::pause`]. The usual cause is brief: the tiebreaker has not detected the failure yet.
     pub fn promotion_refused(&mut self, now: Duration, config: &Config) {
-        self.backoff = (2 * self.backoff).max(FIRST_RETRY_DELAY).min(config.pause);
-        self.retry_at = now + self.backoff;
+        self.promotion_backoff = (2 * self.promotion_backoff)
+            .max(FIRST_RETRY_DELAY)
+            .min(config.pause);
+        self.next_promotion_at = now + self.promotion_backoff;
     }
 
     /// The next time after `now` at which the same observation may give another action.
@@ -254,7 +257,7 @@ impl Agent {
         let timers = [
             self.grace_ends(config, seen),
             step_down_at,
-            Some(self.retry_at),
+            Some(self.next_promotion_at),
         ];
         timers.into_iter().flatten().filter(|at| *at > now).min()
     }

@@ -43,7 +43,7 @@ impl Revision {
     pub const NONE: Revision = Revision(0);
 }
 
-/// The owner's proof towards the engine that it holds the lease.
+/// Identifies the owner's lease. The owner passes it to the engine with each renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lease(pub u64);
 
@@ -86,7 +86,7 @@ impl Swap {
 
 impl VersionedRecord {
     /// The swap that replaces exactly this revision with `record`.
-    fn swap_to(&self, record: Record) -> Swap {
+    fn swap_to_record(&self, record: Record) -> Swap {
         Swap {
             expect: self.revision,
             record,
@@ -102,7 +102,7 @@ impl VersionedRecord {
         Refused::NotOwner.unless(self.record.owner == me)?;
         let current = self.record.current.but(lost);
         Refused::LastCurrent.unless(current.contains(me))?;
-        Ok(self.swap_to(Record {
+        Ok(self.swap_to_record(Record {
             current,
             ..self.record
         }))
@@ -117,7 +117,7 @@ impl VersionedRecord {
         in_sync: bool,
     ) -> Result<Swap, Refused> {
         Refused::NotCurrent.unless(self.record.current.contains(me) || in_sync)?;
-        Ok(self.swap_to(Record {
+        Ok(self.swap_to_record(Record {
             epoch: self.record.epoch + u64::from(self.record.owner != me),
             owner: me,
             current: self.record.current.with(me),
@@ -127,7 +127,7 @@ impl VersionedRecord {
 
     /// The owner takes its lease again: after a restart, or after the lease ended too early.
     pub(crate) fn swap_to_reacquire(&self, lease: Duration) -> Swap {
-        self.swap_to(Record {
+        self.swap_to_record(Record {
             lease: self.record.lease.max(lease),
             ..self.record
         })
@@ -138,7 +138,7 @@ impl VersionedRecord {
     /// node that has missed writes since.
     pub(crate) fn swap_to_set_current(&self, clean: Nodes) -> Result<Swap, Refused> {
         Refused::LastCurrent.unless(!clean.is_empty())?;
-        Ok(self.swap_to(Record {
+        Ok(self.swap_to_record(Record {
             current: clean,
             ..self.record
         }))
@@ -147,7 +147,7 @@ impl VersionedRecord {
     /// Rule 6: the owner has stopped the service, and `to` becomes the owner.
     pub(crate) fn swap_to_hand_over(&self, to: Node) -> Result<Swap, Refused> {
         Refused::TargetNotReady.unless(self.record.current.contains(to))?;
-        Ok(self.swap_to(Record {
+        Ok(self.swap_to_record(Record {
             epoch: self.record.epoch + 1,
             owner: to,
             ..self.record

@@ -25,7 +25,8 @@ pub enum Refused {
     PeerPrimary,
     /// A node that is not connected may still answer clients.
     MaySpeak,
-    /// This node's own evidence that no peer is active has expired.
+    /// This node's lease has ended or is about to end, so it can no longer be sure that no peer is
+    /// active.
     EvidenceOver,
     /// The record would no longer name a current replica.
     LastCurrent,

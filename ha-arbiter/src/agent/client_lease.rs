@@ -18,13 +18,15 @@ use std::time::Duration;
 use super::{Agent, Drbd};
 use crate::record::Revision;
 
-/// What one read of the engine shows about the other node of a pair.
+/// When the peer in a two-node cluster last renewed its lease, as one read of the engine shows, and
+/// how long after that it may still answer clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Silence {
-    /// The record's revision in that read.
+    /// The record's revision in the read of the engine that this report comes from.
     pub revision: Revision,
-    /// The other node has sent no renewal after this time that the engine had confirmed by that read.
+    /// An upper bound for when the peer sent its last lease renewal, among those that the engine
+    /// had confirmed when it was read.
     pub since: Duration,
     /// The other node has promised to be off the network this long after its last renewal or
     /// connection.
@@ -32,7 +34,7 @@ pub struct Silence {
 }
 
 impl Silence {
-    /// Creates the report of one read.
+    /// Creates the report for [`Agent::report_silence`] from one read of the engine.
     #[must_use]
     pub fn new(revision: Revision, since: Duration, client_lease: Duration) -> Self {
         Silence {
@@ -50,7 +52,7 @@ impl Agent {
     /// This has an effect only with two nodes: a third node that is still connected to this Primary
     /// would keep the standby from becoming Primary.
     pub fn set_leaves_network(&mut self, leaves: bool) {
-        self.leaves_network = leaves && self.is_pair();
+        self.leaves_network = leaves && self.has_two_nodes();
     }
 
     /// Reports the last read of the engine; `None` if the other node has promised no client lease. This node then
@@ -59,28 +61,29 @@ impl Agent {
     /// Report each read before the next [`poll`](Self::poll), and read again after a takeover of the record. Only that
     /// read shows all renewals of the former owner.
     pub fn report_silence(&mut self, silence: Option<Silence>) {
-        // Once this node holds the lease, the peer's later signs of life cannot be renewals, so the
-        // first report after the takeover stays valid.
+        // Keep the first report after this node has acquired the owner's lease. The peer can no
+        // longer renew that lease, so its later signs of life must not prolong the wait.
         if self.lease.is_some() && self.peer_silence.is_some() {
             return;
         }
         let revision = self.last_record.map(|seen| seen.revision);
         self.peer_silence =
-            silence.filter(|silence| Some(silence.revision) == revision && self.is_pair());
+            silence.filter(|silence| Some(silence.revision) == revision && self.has_two_nodes());
     }
 
-    /// The time from which the peer is off the network by its own promise, unless it renews again.
-    pub(super) fn peer_silent_at(&self) -> Option<Duration> {
+    /// When the peer's client lease ends unless the peer renews it. The peer has promised to answer
+    /// no clients from then on.
+    pub(super) fn peer_client_lease_ends_at(&self) -> Option<Duration> {
         let silence = self.peer_silence?;
         Some(silence.since.max(self.last_peer_contact_at) + silence.client_lease)
     }
 
     /// Whether the peer is disconnected and its client lease has ended.
-    pub(super) fn is_peer_silent(&self, now: Duration, drbd: &Drbd) -> bool {
-        drbd.connected.is_empty() && self.peer_silent_at().is_some_and(|at| now >= at)
+    pub(super) fn has_peer_client_lease_ended(&self, now: Duration, drbd: &Drbd) -> bool {
+        drbd.connected.is_empty() && self.peer_client_lease_ends_at().is_some_and(|at| now >= at)
     }
 
-    pub(super) fn is_pair(&self) -> bool {
+    pub(super) fn has_two_nodes(&self) -> bool {
         self.config.nodes.iter().count() == 2
     }
 }

@@ -36,7 +36,7 @@ impl Agent {
     }
 
     /// Whether the lease leaves time for one more request, the renewal after it, and stepping down.
-    pub(super) fn lease_outlasts_extra_request(&self, now: Duration) -> bool {
+    pub(super) fn has_time_for_request_before_renewal(&self, now: Duration) -> bool {
         now + 2 * self.config.patience + self.config.stop < self.until()
     }
 
@@ -51,20 +51,21 @@ impl Agent {
         if !drbd.primary
             && let Err(why) = self.check_fit_to_serve(drbd, seen)
         {
-            if self.switchover_target.is_none() && self.is_in_sync(drbd, seen) {
+            if self.switchover_target.is_none() && self.has_all_acknowledged_writes(drbd, seen) {
                 let swap = seen.swap_to_take_over(self.me, self.config.lease, true)?;
                 return Ok(self.start_request(now, Request::Acquire(swap)));
             }
             // This node cannot serve, so it stops renewing: a standby can take over only after the
             // lease has expired.
             self.lease = None;
-            // A switchover away from a failed disk still completes.
+            // A requested switchover still completes although this node cannot serve, for example
+            // because its disk has failed.
             if let Some(to) = self.switchover_target.take() {
                 let mut swap = self.switchover_swap(to, drbd, seen)?;
                 swap.record.current = swap.record.current.without(self.me);
                 return Ok(self.start_request(now, Request::Release(swap)));
             }
-            return if now >= self.next_due(self.record_read_at, self.config.renew) {
+            return if now >= self.next_request_due_at(self.record_read_at, self.config.renew) {
                 Ok(self.start_request(now, Request::Observe))
             } else {
                 Err(why)
@@ -76,20 +77,21 @@ impl Agent {
                 Request::Acquire(seen.swap_to_reacquire(self.config.lease)),
             ));
         };
-        if now < self.next_due(self.confirmed_renewal_at, self.config.renew) {
+        if now < self.next_request_due_at(self.confirmed_renewal_at, self.config.renew) {
             return self.next_owner_step(now, drbd, seen);
         }
-        // A renewal is due, but one step may go first: a request, and the local action that its
-        // response permits. Otherwise slow responses would leave time for nothing but renewals.
-        let step_first = match self.just_recorded_current {
+        // A lease renewal is due, but one other step may go first: a request, or the local action
+        // that the last response permits. Otherwise a slow engine would leave the owner time for
+        // nothing but renewals.
+        let step_first = match self.just_written_current_nodes {
             Some(_) => drbd.frozen || !drbd.serving,
-            None => self.lease_outlasts_extra_request(now),
+            None => self.has_time_for_request_before_renewal(now),
         };
         if has_unused_response && step_first {
             let switching = self.switchover_target.is_some();
             let step = self.next_owner_step(now, drbd, seen);
-            // `next_owner_step` reports a refused switchover only once, so that result must reach
-            // the caller.
+            // Return the step instead of renewing if it does something. During a switchover return
+            // a refusal too, because `next_owner_step` reports it only once.
             if switching || !matches!(step, Ok(Action::Wait(_)) | Err(_)) {
                 self.renewal_postponed = self.pending_request.is_none();
                 return step;
@@ -107,8 +109,8 @@ impl Agent {
     ) -> Result<Action, Refused> {
         if let Some(to) = self.switchover_target {
             return match self.switchover_swap(to, drbd, seen) {
-                // While the service is stopping it still writes, so a failed disk must still be
-                // recorded (rule 7).
+                // The service still writes while it stops for the switchover, so a node whose disk
+                // has failed must first be removed from the current nodes (rule 7).
                 Ok(_) if drbd.serving && !seen.record.current.is_within(drbd.clean) => {
                     self.update_current_nodes(now, drbd, seen)
                 }
@@ -127,7 +129,8 @@ impl Agent {
         }
     }
 
-    /// The change that makes `to` the owner, if rule 6 allows it.
+    /// Returns the swap that makes `to` the owner. It is refused unless `to` is a current peer with
+    /// an UpToDate disk and I/O is not suspended (rule 6).
     fn switchover_swap(
         &self,
         to: Node,
@@ -154,12 +157,12 @@ impl Agent {
         drbd: &Drbd,
         seen: &VersionedRecord,
     ) -> Result<Action, Refused> {
-        if self.just_recorded_current.take() == Some(Nodes::only(self.me)) {
+        if self.just_written_current_nodes.take() == Some(Nodes::only(self.me)) {
             return Ok(Action::ResumeIo);
         }
-        // resume-io resumes all writes, including those that wait for a peer that is lost just
-        // before it. So only this node may be current at that time. `update_current_nodes` then
-        // adds the connected peers again.
+        // Record all peers as outdated, even the connected ones. One of them may be lost just
+        // before resume-io, which would then also release the writes that wait for that peer.
+        // `update_current_nodes` adds the connected peers again afterwards.
         let swap = seen.swap_to_outdate(self.me, self.config.nodes.without(self.me))?;
         Refused::DiskNotUpToDate.unless(drbd.clean.contains(self.me))?;
         Ok(self.start_request(now, Request::MarkOutdated(swap)))
@@ -173,7 +176,7 @@ impl Agent {
         drbd: &Drbd,
         seen: &VersionedRecord,
     ) -> Result<Action, Refused> {
-        self.just_recorded_current = None;
+        self.just_written_current_nodes = None;
         let current = seen.record.current;
         // DRBD continues without a failed disk, or a node that has shut down cleanly, and does not
         // call the fence-peer handler. So the agent must record those changes.
@@ -186,8 +189,9 @@ impl Agent {
             };
             return Ok(self.start_request(now, request));
         }
-        // The fence-peer handler changes the record too, so the agent's copy can be out of date.
-        if now >= self.next_due(self.record_read_at, self.config.renew) {
+        // Read the record periodically: the fence-peer handler changes it too, so the agent's copy
+        // can be out of date.
+        if now >= self.next_request_due_at(self.record_read_at, self.config.renew) {
             return Ok(self.start_request(now, Request::Observe));
         }
         Ok(Action::Wait(None))
@@ -206,12 +210,12 @@ impl Agent {
         // expired or it is fenced.
         let others = self.config.nodes.without(self.me);
         let lost = others.but(drbd.connected);
-        let peer_leases_ended =
-            now >= self.takeover_wait_from + seen.record.lease || self.is_peer_silent(now, drbd);
+        let peer_leases_ended = now >= self.takeover_wait_started_at + seen.record.lease
+            || self.has_peer_client_lease_ended(now, drbd);
         Refused::MaySpeak.unless(lost.but(self.fenced_nodes).is_empty() || peer_leases_ended)?;
         Refused::EvidenceOver.unless(now + self.config.stop < self.until())?;
         if !drbd.primary {
-            self.just_recorded_current = None;
+            self.just_written_current_nodes = None;
             return Ok(Action::Promote);
         }
         // This node is Primary, so no connected peer can become Primary any more. One more swap now
@@ -222,7 +226,7 @@ impl Agent {
         let behind = others.but(drbd.clean);
         let excludes_behind = |current: Nodes| current.among(behind).is_empty();
         if self
-            .just_recorded_current
+            .just_written_current_nodes
             .take()
             .is_some_and(excludes_behind)
         {

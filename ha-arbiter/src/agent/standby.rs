@@ -26,7 +26,8 @@ impl Agent {
         seen: &VersionedRecord,
         has_unused_response: bool,
     ) -> Result<Action, Refused> {
-        let read_due = now >= self.next_due(self.record_read_at, self.standby_read_interval());
+        let read_due =
+            now >= self.next_request_due_at(self.record_read_at, self.standby_read_interval());
         match self.takeover_swap(now, drbd, seen) {
             Ok(swap) if has_unused_response || !read_due => {
                 Ok(self.start_request(now, Request::Acquire(swap)))
@@ -50,32 +51,39 @@ impl Agent {
     ///
     /// This requires that all nodes are connected and none is Primary. No node can then write
     /// without first changing the record, which would make this node's swap fail.
-    pub(super) fn is_in_sync(&self, drbd: &Drbd, seen: &VersionedRecord) -> bool {
+    pub(super) fn has_all_acknowledged_writes(&self, drbd: &Drbd, seen: &VersionedRecord) -> bool {
         let sees_all = self.config.nodes.without(self.me).is_within(drbd.connected);
         #[cfg(test)]
-        let sees_all = sees_all || crate::check::is_broken(crate::check::Broken::InSyncWithOnePeer);
+        let sees_all =
+            sees_all || crate::check::is_rule_broken(crate::check::Broken::InSyncWithOnePeer);
         sees_all
             && drbd.primaries.is_empty()
             && drbd.clean.contains(self.me)
             && !seen.record.current.among(drbd.clean).is_empty()
     }
 
-    /// The change that makes this node the owner, if rule 2 allows it.
+    /// Returns the swap that makes this node the owner, or the reason why it may not take over yet
+    /// (rule 2).
     fn takeover_swap(
         &self,
         now: Duration,
         drbd: &Drbd,
         seen: &VersionedRecord,
     ) -> Result<Swap, Refused> {
-        let swap =
-            seen.swap_to_take_over(self.me, self.config.lease, self.is_in_sync(drbd, seen))?;
+        let swap = seen.swap_to_take_over(
+            self.me,
+            self.config.lease,
+            self.has_all_acknowledged_writes(drbd, seen),
+        )?;
         Refused::DiskNotUpToDate.unless(drbd.clean.contains(self.me))?;
         Refused::PeerPrimary.unless(drbd.primaries.is_empty())?;
-        if !self.fenced_nodes.contains(seen.record.owner) && !self.is_peer_silent(now, drbd) {
+        if !self.fenced_nodes.contains(seen.record.owner)
+            && !self.has_peer_client_lease_ended(now, drbd)
+        {
             Refused::LeaseHeld.unless(!seen.held)?;
-            // A connected owner is alive and may be about to serve, for example just after a
-            // switchover has named it. It gets a whole lease more to do so, unless it is not
-            // current and so cannot serve.
+            // A connected owner is alive and may be about to start the service, for example just
+            // after a switchover to it. So this standby waits one more lease before it takes over,
+            // unless the owner is not recorded as current and therefore cannot serve.
             let owner_is_alive = drbd
                 .connected
                 .among(seen.record.current)
@@ -85,7 +93,8 @@ impl Agent {
             } else {
                 Duration::ZERO
             };
-            Refused::Grace.unless(now >= self.vacant_since + self.config.grace + extra_wait)?;
+            Refused::Grace
+                .unless(now >= self.lease_expired_since + self.config.grace + extra_wait)?;
         }
         Ok(swap)
     }

@@ -88,7 +88,7 @@ fn takeover_and_record_updates_complete_with_slow_etcd_and_drbd_responses() {
         for (reading, aligned) in [(0, false), (0, true), (600, false), (600, true)] {
             let case = format!("responses {response} ms, readings {reading} ms, aligned {aligned}");
             let mut run = Simulation::new(PEER);
-            run.agent.aligns_requests = aligned;
+            run.agent.aligns_periodic_requests = aligned;
             run.response_time = Duration::from_millis(response);
             run.drbd_read_time = Duration::from_millis(reading);
             assert_eq!(run.next_action(), Some(Action::Promote), "{case}");
@@ -109,7 +109,7 @@ fn takeover_and_record_updates_complete_with_slow_etcd_and_drbd_responses() {
 #[test]
 fn takeover_promotes_exactly_after_the_grace_period_plus_the_lease() {
     let mut run = Simulation::new(PEER);
-    run.agent.aligns_requests = true;
+    run.agent.aligns_periodic_requests = true;
     run.now += Duration::from_millis(123);
     let earliest = run.now + run.agent.config.grace + LEASE;
     assert_eq!(

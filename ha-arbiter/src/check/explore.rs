@@ -85,14 +85,14 @@ type VisitedStates = HashSet<u64, BuildHasherDefault<IdentityHasher>>;
 
 /// How a state was first reached: the index of its predecessor, and its position among that
 /// predecessor's successors.
-type Origin = (u32, u16);
+type StateOrigin = (u32, u16);
 
 /// Searches for a forbidden state.
 pub(crate) fn check_safety<const N: usize>(bounds: &Bounds) -> SearchResult {
     let start = World::<N>::start(bounds);
     let mut visited = VisitedStates::default();
     visited.insert(state_hash(&start));
-    let mut origins: Vec<Origin> = vec![(0, 0)];
+    let mut origins: Vec<StateOrigin> = vec![(0, 0)];
     let mut queue = VecDeque::from([(0, 0, start)]);
     let mut depth = 0;
     while let Some((at, distance, world)) = queue.pop_front() {
@@ -129,7 +129,7 @@ pub(crate) fn check_safety<const N: usize>(bounds: &Bounds) -> SearchResult {
 /// state.
 fn path_from_start<const N: usize>(
     bounds: &Bounds,
-    origins: &[Origin],
+    origins: &[StateOrigin],
     to: usize,
 ) -> (Vec<Event>, World<N>) {
     replay_path(bounds, World::start(bounds), origins, to, 0)
@@ -140,7 +140,7 @@ fn path_from_start<const N: usize>(
 fn replay_path<const N: usize>(
     bounds: &Bounds,
     start: World<N>,
-    origins: &[Origin],
+    origins: &[StateOrigin],
     to: usize,
     start_index: usize,
 ) -> (Vec<Event>, World<N>) {
@@ -174,7 +174,7 @@ pub(crate) fn check_recovery<const N: usize>(bounds: &Bounds) -> SearchResult {
     let start = World::<N>::start(bounds);
     let mut visited = VisitedStates::default();
     visited.insert(state_hash(&start));
-    let mut origins: Vec<Origin> = vec![(0, 0)];
+    let mut origins: Vec<StateOrigin> = vec![(0, 0)];
     let mut queue = VecDeque::from([(0, 0, start)]);
     let mut recovery = RecoveryGraph::default();
     let mut depth = 0;
@@ -184,8 +184,8 @@ pub(crate) fn check_recovery<const N: usize>(bounds: &Bounds) -> SearchResult {
             break;
         }
         let mut nth = 0;
-        world.for_each_healed_world(bounds, |healed| {
-            recovery.add_state(FIRST_SEARCH_FLAG | at, nth, healed);
+        world.for_each_recovery_start_state(bounds, |healed| {
+            recovery.add_state(FAULT_SEARCH_INDEX_FLAG | at, nth, healed);
             nth += 1;
         });
         recovery.expand_queued_states(bounds);
@@ -200,14 +200,14 @@ pub(crate) fn check_recovery<const N: usize>(bounds: &Bounds) -> SearchResult {
     }
     let violation = recovery.find_stuck_state().map(|stuck| {
         let mut first_index = stuck;
-        while recovery.origins[first_index].0 & FIRST_SEARCH_FLAG == 0 {
+        while recovery.origins[first_index].0 & FAULT_SEARCH_INDEX_FLAG == 0 {
             first_index = recovery.origins[first_index].0 as usize;
         }
         let (at, nth) = recovery.origins[first_index];
         let (mut events, faulty_world) =
-            path_from_start::<N>(bounds, &origins, (at & !FIRST_SEARCH_FLAG) as usize);
+            path_from_start::<N>(bounds, &origins, (at & !FAULT_SEARCH_INDEX_FLAG) as usize);
         let mut healed = Vec::new();
-        faulty_world.for_each_healed_world(bounds, |world| healed.push(world));
+        faulty_world.for_each_recovery_start_state(bounds, |world| healed.push(world));
         events.push(("enough is back", nth as u8, 0));
         let start = healed.swap_remove(usize::from(nth));
         let (then, _) = replay_path(bounds, start, &recovery.origins, stuck, first_index);
@@ -223,15 +223,15 @@ pub(crate) fn check_recovery<const N: usize>(bounds: &Bounds) -> SearchResult {
 
 /// Set in a predecessor index of the recovery graph if the index refers to a state of the first
 /// search, which includes faults.
-const FIRST_SEARCH_FLAG: u32 = 1 << 31;
+const FAULT_SEARCH_INDEX_FLAG: u32 = 1 << 31;
 
 /// The graph of the states that can be reached once faults have stopped.
 struct RecoveryGraph<const N: usize> {
     index_by_hash: HashMap<u64, u32, BuildHasherDefault<IdentityHasher>>,
-    origins: Vec<Origin>,
+    origins: Vec<StateOrigin>,
     /// The transitions, as pairs of state indexes.
     edges: Vec<(u32, u32)>,
-    state_serves: Vec<bool>,
+    is_serving_by_state: Vec<bool>,
     queue: VecDeque<(u32, World<N>)>,
 }
 
@@ -241,7 +241,7 @@ impl<const N: usize> Default for RecoveryGraph<N> {
             index_by_hash: HashMap::default(),
             origins: Vec::new(),
             edges: Vec::new(),
-            state_serves: Vec::new(),
+            is_serving_by_state: Vec::new(),
             queue: VecDeque::new(),
         }
     }
@@ -251,12 +251,12 @@ impl<const N: usize> RecoveryGraph<N> {
     fn add_state(&mut self, from: u32, nth: u16, world: World<N>) {
         let next = self.origins.len() as u32;
         let number = *self.index_by_hash.entry(state_hash(&world)).or_insert(next);
-        if from & FIRST_SEARCH_FLAG == 0 {
+        if from & FAULT_SEARCH_INDEX_FLAG == 0 {
             self.edges.push((from, number));
         }
         if number == next {
             self.origins.push((from, nth));
-            self.state_serves.push(world.serves());
+            self.is_serving_by_state.push(world.has_serving_owner());
             self.queue.push_back((number, world));
         }
     }
@@ -277,7 +277,7 @@ impl<const N: usize> RecoveryGraph<N> {
         for &(from, to) in &self.edges {
             predecessors[to as usize].push(from);
         }
-        let mut can_recover = self.state_serves.clone();
+        let mut can_recover = self.is_serving_by_state.clone();
         let mut queue: Vec<u32> = (0..can_recover.len() as u32)
             .filter(|&at| can_recover[at as usize])
             .collect();

@@ -2,7 +2,7 @@
 
 use super::Broken::{self, *};
 use super::explore::{SearchResult, check_recovery, check_safety};
-use super::with_broken;
+use super::with_broken_rule;
 use super::world::{Bounds, UNLIMITED_FAULTS};
 use crate::refused::Refused;
 
@@ -11,16 +11,16 @@ const ANY_CLOCKS: Bounds = Bounds {
     max_faults: 0,
     max_events: u32::MAX,
     bounded_clocks: false,
-    connection_renews: false,
-    disks_fail: false,
-    switchovers: false,
-    fencing: false,
-    spontaneous_demotions: false,
-    false_alarms: false,
-    delays: false,
-    client_lease_nodes: 0,
-    clean_shutdowns: false,
-    old_release_node: None,
+    connection_renews_lease: false,
+    allows_disk_failures: false,
+    allows_switchovers: false,
+    allows_fencing: false,
+    allows_spontaneous_demotions: false,
+    allows_false_heartbeat_alarms: false,
+    allows_agent_delays: false,
+    client_lease_node_mask: 0,
+    allows_clean_shutdowns: false,
+    old_release_node_index: None,
 };
 /// Clocks differ by no more than the margin.
 const TIMED: Bounds = Bounds {
@@ -29,8 +29,8 @@ const TIMED: Bounds = Bounds {
 };
 /// Both nodes keep a client lease.
 const CLIENT_LEASES: Bounds = Bounds {
-    connection_renews: true,
-    client_lease_nodes: 0b11,
+    connection_renews_lease: true,
+    client_lease_node_mask: 0b11,
     ..TIMED
 };
 
@@ -52,7 +52,7 @@ fn assert_no_violation(what: &str, seen: &SearchResult) {
 /// Checks that the search detects each broken rule.
 fn assert_broken_rules_detected(cases: &[(Broken, Bounds)], search: fn(&Bounds) -> SearchResult) {
     for (how, bounds) in cases {
-        let seen = with_broken(*how, || search(bounds));
+        let seen = with_broken_rule(*how, || search(bounds));
         let Some((wrong, events)) = seen.violation else {
             panic!("{how:?} went unnoticed in {} states", seen.states);
         };
@@ -77,7 +77,7 @@ fn two_nodes_lose_no_write() {
 fn two_nodes_lose_no_write_when_services_stop_by_themselves() {
     let bounds = Bounds {
         max_faults: UNLIMITED_FAULTS,
-        spontaneous_demotions: true,
+        allows_spontaneous_demotions: true,
         ..ANY_CLOCKS
     };
     assert_no_violation(
@@ -90,7 +90,7 @@ fn two_nodes_lose_no_write_when_services_stop_by_themselves() {
 fn two_nodes_lose_no_write_when_disks_fail() {
     let bounds = Bounds {
         max_faults: 2,
-        disks_fail: true,
+        allows_disk_failures: true,
         ..ANY_CLOCKS
     };
     assert_no_violation(
@@ -113,12 +113,12 @@ fn two_nodes_never_serve_at_once_with_clocks_within_the_margin() {
 
 #[test]
 fn client_leases_never_let_two_nodes_answer() {
-    for (client_lease_nodes, nodes) in [(0b11, "both"), (0b01, "the first active")] {
+    for (client_lease_node_mask, nodes) in [(0b11, "both"), (0b01, "the first active")] {
         let bounds = Bounds {
             max_faults: 1,
-            clean_shutdowns: true,
+            allows_clean_shutdowns: true,
             max_events: 16,
-            client_lease_nodes,
+            client_lease_node_mask,
             ..CLIENT_LEASES
         };
         assert_no_violation(
@@ -135,7 +135,7 @@ fn client_leases_never_let_two_nodes_answer() {
 fn deep_client_leases_never_let_two_nodes_answer() {
     let bounds = Bounds {
         max_faults: 2,
-        clean_shutdowns: true,
+        allows_clean_shutdowns: true,
         max_events: 17,
         ..CLIENT_LEASES
     };
@@ -149,7 +149,7 @@ fn deep_client_leases_never_let_two_nodes_answer() {
 fn a_broken_client_lease_lets_two_nodes_answer() {
     let bounds = Bounds {
         max_faults: 1,
-        clean_shutdowns: true,
+        allows_clean_shutdowns: true,
         ..CLIENT_LEASES
     };
     let cases = [SilenceNotReadAgain, RenewalUnseen, LostIsOutdated, NoMargin];
@@ -174,8 +174,8 @@ fn agent_of_0_2_1_beside_the_current_agent_loses_no_write() {
     for (node, role) in [(0, "active"), (1, "standby")] {
         let bounds = Bounds {
             max_faults: 2,
-            disks_fail: true,
-            old_release_node: Some(node),
+            allows_disk_failures: true,
+            old_release_node_index: Some(node),
             ..ANY_CLOCKS
         };
         let what = format!(
@@ -194,7 +194,7 @@ fn deep_agent_of_0_2_1_beside_the_current_agent_is_safe_under_any_faults() {
     ] {
         let bounds = Bounds {
             max_faults: UNLIMITED_FAULTS,
-            old_release_node: Some(1),
+            old_release_node_index: Some(1),
             ..clocks
         };
         assert_no_violation(
@@ -207,8 +207,8 @@ fn deep_agent_of_0_2_1_beside_the_current_agent_is_safe_under_any_faults() {
 #[test]
 fn false_alarms_lose_no_write() {
     let bounds = Bounds {
-        false_alarms: true,
-        delays: true,
+        allows_false_heartbeat_alarms: true,
+        allows_agent_delays: true,
         ..ANY_CLOCKS
     };
     assert_no_violation(
@@ -220,9 +220,9 @@ fn false_alarms_lose_no_write() {
 #[test]
 fn false_alarms_never_make_two_nodes_answer() {
     let bounds = Bounds {
-        false_alarms: true,
-        delays: true,
-        connection_renews: true,
+        allows_false_heartbeat_alarms: true,
+        allows_agent_delays: true,
+        connection_renews_lease: true,
         max_events: 24,
         ..TIMED
     };
@@ -240,7 +240,7 @@ fn model_check_with_false_alarms_detects_a_broken_rule() {
             (
                 how,
                 Bounds {
-                    false_alarms: true,
+                    allows_false_heartbeat_alarms: true,
                     ..bounds
                 },
             )
@@ -263,9 +263,9 @@ fn model_check_finds_a_lost_write_for_each_broken_data_rule() {
         max_faults: UNLIMITED_FAULTS,
         ..ANY_CLOCKS
     };
-    let disks_fail = Bounds {
+    let allows_disk_failures = Bounds {
         max_faults: 2,
-        disks_fail: true,
+        allows_disk_failures: true,
         ..ANY_CLOCKS
     };
     let cases = [
@@ -280,9 +280,9 @@ fn model_check_finds_a_lost_write_for_each_broken_data_rule() {
         (OldVerdict, any),
         // The peer can be switched on again, and the record would let it take over.
         (OffIsOutdated, any),
-        (OwnDiskNotRecorded, disks_fail),
+        (OwnDiskNotRecorded, allows_disk_failures),
         // This case breaks no rule. It shows a window that rule 7 does not cover.
-        (InTheWindow, disks_fail),
+        (InTheWindow, allows_disk_failures),
     ];
     assert_broken_rules_detected(&cases, check_safety::<2>);
     assert_broken_rules_detected(&[(ResumedForTheLostOnly, any)], check_safety::<3>);
@@ -308,14 +308,14 @@ fn model_check_finds_two_serving_nodes_for_each_broken_timing_rule() {
         (
             LossNoticedLate,
             Bounds {
-                connection_renews: true,
+                connection_renews_lease: true,
                 ..one
             },
         ),
         (
             WaitNotBegunAgain,
             Bounds {
-                connection_renews: true,
+                connection_renews_lease: true,
                 ..any
             },
         ),
@@ -323,7 +323,7 @@ fn model_check_finds_two_serving_nodes_for_each_broken_timing_rule() {
         (
             OldProof,
             Bounds {
-                fencing: true,
+                allows_fencing: true,
                 ..any
             },
         ),
@@ -351,7 +351,7 @@ fn deep_one_of_two_nodes_serves_again_once_enough_faults_are_repaired() {
 fn deep_two_nodes_lose_no_write_in_switchovers() {
     let bounds = Bounds {
         max_faults: UNLIMITED_FAULTS,
-        switchovers: true,
+        allows_switchovers: true,
         ..ANY_CLOCKS
     };
     assert_no_violation(
@@ -365,7 +365,7 @@ fn deep_two_nodes_lose_no_write_in_switchovers() {
 fn deep_two_nodes_with_fencing_are_safe_under_any_faults() {
     let bounds = Bounds {
         max_faults: UNLIMITED_FAULTS,
-        fencing: true,
+        allows_fencing: true,
         ..TIMED
     };
     assert_no_violation(
@@ -379,7 +379,7 @@ fn deep_two_nodes_with_fencing_are_safe_under_any_faults() {
 fn deep_two_connected_nodes_that_serve_without_etcd_are_safe() {
     let bounds = Bounds {
         max_faults: UNLIMITED_FAULTS,
-        connection_renews: true,
+        connection_renews_lease: true,
         ..TIMED
     };
     assert_no_violation(
@@ -410,11 +410,11 @@ fn deep_disk_faults_switchovers_fencing_and_etcd_loss_combined_are_safe() {
         max_faults: 2,
         max_events: 20,
         bounded_clocks: true,
-        connection_renews: true,
-        disks_fail: true,
-        switchovers: true,
-        fencing: true,
-        spontaneous_demotions: true,
+        connection_renews_lease: true,
+        allows_disk_failures: true,
+        allows_switchovers: true,
+        allows_fencing: true,
+        allows_spontaneous_demotions: true,
         ..ANY_CLOCKS
     };
     assert_no_violation(

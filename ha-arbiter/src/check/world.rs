@@ -9,7 +9,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Broken, is_broken};
+use super::{Broken, is_rule_broken};
 use crate::agent::{Action, Agent, Config, Drbd, PendingRequest, Silence, Ticket};
 use crate::engine::{Answer, Request};
 use crate::helper::{Helper, Step};
@@ -23,7 +23,8 @@ const NOW: Duration = Duration::from_secs(1000);
 const TICK: Duration = Duration::from_secs(1);
 /// A point in time so far before [`NOW`] that every timeout since then has passed.
 const LONG_AGO: Duration = Duration::from_secs(100);
-/// Rule 10: a node answers for this long after its last renewal, less the margin.
+/// A node with a client lease answers clients for this long after its last renewal, less the clock
+/// margin (rule 10).
 const CLIENT_LEASE: Duration = Duration::from_secs(3);
 
 // All nodes have the same configuration in every state, so it adds nothing to a state's hash.
@@ -42,37 +43,37 @@ pub(crate) struct Bounds {
     pub(crate) max_faults: u8,
     /// The maximum number of events, to explore a part of a space that is too large.
     pub(crate) max_events: u32,
-    /// Clocks run together except for the margin, and a watchdog resets a node in time. Otherwise any time limit may
-    /// have passed at any moment.
+    /// The nodes' clocks differ by at most `Config::margin`, and a watchdog resets a Primary when
+    /// its lease ends. If this is `false`, any timeout may expire at any moment.
     pub(crate) bounded_clocks: bool,
     /// Enables rule 5: an owner continues to serve without the engine while it is connected. This
     /// needs `bounded_clocks`.
-    pub(crate) connection_renews: bool,
+    pub(crate) connection_renews_lease: bool,
     /// Disks can fail.
-    pub(crate) disks_fail: bool,
+    pub(crate) allows_disk_failures: bool,
     /// An operator moves the service.
-    pub(crate) switchovers: bool,
-    /// Nodes can be switched off, with proof.
-    pub(crate) fencing: bool,
+    pub(crate) allows_switchovers: bool,
+    /// A standby can power the owner off, and gets a confirmation that it is off.
+    pub(crate) allows_fencing: bool,
     /// A node may become Secondary without its agent's decision: a failed start is rolled back, or
     /// an operator demotes it. The node then starts a new agent.
-    pub(crate) spontaneous_demotions: bool,
+    pub(crate) allows_spontaneous_demotions: bool,
     /// A standby may wrongly miss a peer's heartbeat, and drop the connection by force. This does not count as a fault.
-    pub(crate) false_alarms: bool,
+    pub(crate) allows_false_heartbeat_alarms: bool,
     /// An agent may act before a renewal that is due, and may be unable to read DRBD's state.
-    pub(crate) delays: bool,
+    pub(crate) allows_agent_delays: bool,
     /// The nodes, one bit for each, that keep a client lease and rely on their peer's (rule 10).
-    /// This needs `connection_renews`.
-    pub(crate) client_lease_nodes: u8,
+    /// This needs `connection_renews_lease`.
+    pub(crate) client_lease_node_mask: u8,
     /// A standby can shut down cleanly, which marks its disk as Outdated.
-    pub(crate) clean_shutdowns: bool,
+    pub(crate) allows_clean_shutdowns: bool,
     /// The index of the node, if any, that follows the rules of releases 0.2.0 and 0.2.1.
-    pub(crate) old_release_node: Option<u8>,
+    pub(crate) old_release_node_index: Option<u8>,
 }
 
 impl Bounds {
     fn has_client_lease(&self, node: Node) -> bool {
-        self.client_lease_nodes & (1 << node.place()) != 0
+        self.client_lease_node_mask & (1 << node.place()) != 0
     }
 }
 
@@ -111,13 +112,13 @@ struct Host {
     disk: Disk,
     connected: Nodes,
     /// Peers whose connection has failed, but which DRBD still shows as connected.
-    unnoticed_losses: Nodes,
+    undetected_lost_peers: Nodes,
     /// Lost peers for which DRBD has suspended all writes.
-    suspended_for: Nodes,
-    /// Nodes that are known to be outdated since they were lost.
+    io_suspended_for_peers: Nodes,
+    /// Disconnected peers that this node's DRBD has marked as Outdated.
     outdated_peers: Nodes,
     /// A connection was lost since the agent's last poll.
-    has_new_loss: bool,
+    lost_connection_since_poll: bool,
     agent: Agent,
     /// The action that the agent has started.
     started_action: Option<Action>,
@@ -129,10 +130,11 @@ struct Host {
     stale_fencing_evidence: Nodes,
     /// The UpToDate nodes from before the record was read, which [`Broken::LookedBeforeRead`]
     /// passes to the next poll.
-    clean_before_read: Option<Nodes>,
-    clean_at_last_poll: Nodes,
-    /// When the engine last confirmed a renewal of this node, by the clock of a node that waits.
-    renewal_at: Duration,
+    clean_nodes_before_record_read: Option<Nodes>,
+    clean_nodes_at_last_poll: Nodes,
+    /// When the engine last confirmed a lease renewal of this node. This time follows the clock of
+    /// a peer that waits to take over, so it ages even while this node's clock lags.
+    engine_confirmed_renewal_at: Duration,
 }
 
 impl Host {
@@ -148,13 +150,13 @@ impl Host {
     }
 
     fn acknowledges_writes(&self) -> bool {
-        self.serving && self.suspended_for.is_empty()
+        self.serving && self.io_suspended_for_peers.is_empty()
     }
 
     /// Stops waiting for a message. A request may still reach the engine later.
     fn abandon_message(&mut self, mail: Option<Message>) {
         match mail {
-            Some(Message::FromEngine(..)) if !is_broken(Broken::AnyTicket) => {}
+            Some(Message::FromEngine(..)) if !is_rule_broken(Broken::AnyTicket) => {}
             Some(mail) => self.abandoned_message = Some(mail),
             None => {}
         }
@@ -188,7 +190,7 @@ impl Host {
     /// Turns `action` into the action of an agent of 0.2.0 or 0.2.1. That agent has no rule 9,
     /// leaves only itself current when it takes over, and never adds and removes nodes in one
     /// change.
-    fn as_old_release(&mut self, action: Action) -> Action {
+    fn convert_to_old_release_action(&mut self, action: Action) -> Action {
         let (Action::Ask(ticket, request), Some(seen)) = (action, self.agent.last_record) else {
             return action;
         };
@@ -214,20 +216,20 @@ impl Host {
     }
 
     /// Injects those broken rules that take effect when the agent has read the record.
-    fn break_rules_after_read(&mut self) {
+    fn inject_bugs_after_record_read(&mut self) {
         let Some(seen) = self.agent.last_record else {
             return;
         };
-        if is_broken(Broken::OldProof) {
+        if is_rule_broken(Broken::OldProof) {
             for node in self.stale_fencing_evidence.iter() {
                 self.agent.proved_off(node, seen.revision);
             }
         }
-        if is_broken(Broken::LookedBeforeRead) {
-            self.clean_before_read = Some(self.clean_at_last_poll);
+        if is_rule_broken(Broken::LookedBeforeRead) {
+            self.clean_nodes_before_record_read = Some(self.clean_nodes_at_last_poll);
         }
-        if is_broken(Broken::ResumedByReading) {
-            self.agent.just_recorded_current = Some(seen.record.current);
+        if is_rule_broken(Broken::ResumedByReading) {
+            self.agent.just_written_current_nodes = Some(seen.record.current);
         }
     }
 
@@ -236,7 +238,7 @@ impl Host {
         let mail = self.agent_message.take();
         self.abandon_message(mail);
         self.started_action = None;
-        self.clean_before_read = None;
+        self.clean_nodes_before_record_read = None;
         self.stale_fencing_evidence = Nodes::NONE;
         self.agent = Agent::new(self.agent.me, Arc::clone(&self.agent.config), renewed);
     }
@@ -249,12 +251,14 @@ pub(crate) struct World<const N: usize> {
     hosts: [Host; N],
     /// Bit `s` is set if some acknowledged write is on exactly the disks of the node set `s`, where
     /// `s` is a result of [`node_bits`]. Writes that are on all disks are not tracked.
-    write_locations: u8,
+    write_holder_set_mask: u8,
     faults_left: u8,
-    /// A clock can still lose a second.
+    /// A Primary's clock may still fall one second behind the others, which happens at most once in
+    /// a history.
     clock_may_lag: bool,
-    /// `None` while faults can happen. In the recovery search, whether failed links may return.
-    recovery_with_links: Option<bool>,
+    /// `None` while faults can happen. In the search for a recovery, it says whether disconnected
+    /// nodes may reconnect.
+    recovery_allows_reconnects: Option<bool>,
 }
 
 /// An event in a counterexample: its description, and the indexes of the nodes involved.
@@ -274,17 +278,18 @@ impl<const N: usize> World<N> {
     fn agent_config(bounds: &Bounds) -> Config {
         let seconds = Duration::from_secs;
         let nodes = (0..N).map(node).collect();
-        // Without a margin, the search finds a renewal that counts from the wrong time soonest.
-        let exact = is_broken(Broken::CountedFromAnswer);
+        // `Broken::CountedFromAnswer` runs with a clock margin of zero, because the search then
+        // finds its violation sooner.
+        let exact = is_rule_broken(Broken::CountedFromAnswer);
         let config = Config {
             nodes,
-            lease: seconds(if bounds.connection_renews { 4 } else { 3 }),
+            lease: seconds(if bounds.connection_renews_lease { 4 } else { 3 }),
             margin: seconds(u64::from(!exact)),
             stop: Duration::ZERO,
             renew: seconds(1),
             patience: Duration::ZERO,
             grace: Duration::ZERO,
-            notices_loss: bounds.connection_renews.then(|| seconds(1)),
+            notices_loss: bounds.connection_renews_lease.then(|| seconds(1)),
         };
         if bounds.bounded_clocks {
             return config;
@@ -310,10 +315,10 @@ impl<const N: usize> World<N> {
             serving: i == 0,
             disk: Disk::UpToDate,
             connected: all.without(node(i)),
-            unnoticed_losses: Nodes::NONE,
-            suspended_for: Nodes::NONE,
+            undetected_lost_peers: Nodes::NONE,
+            io_suspended_for_peers: Nodes::NONE,
             outdated_peers: Nodes::NONE,
-            has_new_loss: false,
+            lost_connection_since_poll: false,
             agent: Agent::new(
                 node(i),
                 Arc::clone(&config),
@@ -324,18 +329,18 @@ impl<const N: usize> World<N> {
             handler_call: None,
             abandoned_message: None,
             stale_fencing_evidence: Nodes::NONE,
-            clean_before_read: None,
-            clean_at_last_poll: Nodes::NONE,
-            renewal_at: if i == 0 { NOW } else { LONG_AGO },
+            clean_nodes_before_record_read: None,
+            clean_nodes_at_last_poll: Nodes::NONE,
+            engine_confirmed_renewal_at: if i == 0 { NOW } else { LONG_AGO },
         });
         arbiter.lease = Some(Lease(1));
         let mut world = World {
             arbiter,
             hosts,
-            write_locations: 0,
+            write_holder_set_mask: 0,
             faults_left: bounds.max_faults,
-            clock_may_lag: bounds.bounded_clocks && !is_broken(Broken::CountedFromAnswer),
-            recovery_with_links: None,
+            clock_may_lag: bounds.bounded_clocks && !is_rule_broken(Broken::CountedFromAnswer),
+            recovery_allows_reconnects: None,
         };
         let seen = world.arbiter.record.map(|record| VersionedRecord {
             record,
@@ -352,7 +357,8 @@ impl<const N: usize> World<N> {
     pub(crate) fn violation(&self, bounds: &Bounds) -> Option<&'static str> {
         let count = |fits: fn(&Host) -> bool| self.hosts.iter().filter(|host| fits(host)).count();
         if bounds.bounded_clocks {
-            // Lost writes are checked by the searches with arbitrary clocks.
+            // With bounded clocks, check only that at most one node answers clients. The searches
+            // with arbitrary clocks check for lost writes.
             let answering = self
                 .hosts
                 .iter()
@@ -363,17 +369,17 @@ impl<const N: usize> World<N> {
             .arbiter
             .record
             .map_or(0, |record| node_bits(record.current));
-        for holders in
-            (0..Self::ALL_NODE_BITS).filter(|holders| self.write_locations & (1 << holders) != 0)
+        for holders in (0..Self::ALL_NODE_BITS)
+            .filter(|holders| self.write_holder_set_mask & (1 << holders) != 0)
         {
             if holders == 0 {
                 return Some("an acknowledged write is on no disk any more");
             }
-            if !bounds.disks_fail && current & !holders != 0 {
+            if !bounds.allows_disk_failures && current & !holders != 0 {
                 return Some("a node is recorded as current and lacks an acknowledged write");
             }
             for host in self.hosts.iter().filter(|host| host.acknowledges_writes()) {
-                if node_bits(self.read_sources(host)) & !holders != 0 {
+                if node_bits(self.disks_read_by(host)) & !holders != 0 {
                     return Some("a node serves without an acknowledged write");
                 }
             }
@@ -386,7 +392,7 @@ impl<const N: usize> World<N> {
 
     /// Whether the owner acknowledges writes and holds the lease, so that it will continue to
     /// serve.
-    pub(crate) fn serves(&self) -> bool {
+    pub(crate) fn has_serving_owner(&self) -> bool {
         let Some(record) = self.arbiter.record else {
             return false;
         };
@@ -394,14 +400,14 @@ impl<const N: usize> World<N> {
         let all = owner.agent.config.nodes;
         owner.acknowledges_writes()
             // When the links may return, recovery also requires that every node is current again.
-            && (self.recovery_with_links != Some(true) || record.current == all)
-            && !self.read_sources(owner).is_empty()
+            && (self.recovery_allows_reconnects != Some(true) || record.current == all)
+            && !self.disks_read_by(owner).is_empty()
             && owner.agent.lease.is_some()
             && owner.agent.lease == self.arbiter.lease
     }
 
     /// The disks from which a Primary reads.
-    fn read_sources(&self, host: &Host) -> Nodes {
+    fn disks_read_by(&self, host: &Host) -> Nodes {
         if host.disk == Disk::UpToDate {
             return Nodes::only(host.agent.me);
         }
@@ -420,9 +426,9 @@ impl<const N: usize> World<N> {
     }
 
     /// Whether `one` lacks an acknowledged write that `other` has.
-    fn lacks_write_of(&self, one: Node, other: Node) -> bool {
+    fn lacks_write_held_by(&self, one: Node, other: Node) -> bool {
         (0..Self::ALL_NODE_BITS).any(|holders| {
-            self.write_locations & (1 << holders) != 0
+            self.write_holder_set_mask & (1 << holders) != 0
                 && holders & (1 << other.place()) != 0
                 && holders & (1 << one.place()) == 0
         })
@@ -441,18 +447,22 @@ impl<const N: usize> World<N> {
 
     fn drbd_view(&self, me: Node) -> Drbd {
         let host = self.host(me);
-        let connected = host.connected.and(host.unnoticed_losses);
+        let connected = host.connected.and(host.undetected_lost_peers);
         Drbd {
             primary: host.primary,
             serving: host.serving,
-            frozen: !host.suspended_for.but(host.unnoticed_losses).is_empty(),
+            frozen: !host
+                .io_suspended_for_peers
+                .but(host.undetected_lost_peers)
+                .is_empty(),
             connected,
             clean: connected
                 .with(me)
                 .iter()
-                // DRBD records what a node lacks if it was connected to this one, but not to the Primary.
+                // A peer that lacks a write of this node is not clean, even if its disk is
+                // UpToDate: DRBD marks the blocks that the peer has missed as out of sync.
                 .filter(|&node| {
-                    self.host(node).disk == Disk::UpToDate && !self.lacks_write_of(node, me)
+                    self.host(node).disk == Disk::UpToDate && !self.lacks_write_held_by(node, me)
                 })
                 .collect(),
             primaries: host
@@ -460,13 +470,18 @@ impl<const N: usize> World<N> {
                 .iter()
                 .filter(|&peer| self.host(peer).primary)
                 .collect(),
-            losses: host.agent.losses_at_last_poll + u64::from(host.has_new_loss),
+            losses: host.agent.connection_losses_at_last_poll
+                + u64::from(host.lost_connection_since_poll),
         }
     }
 
     /// Calls `found` with each fault-free continuation in which a node must be able to serve: all
     /// nodes with and without the links between them, and each current node alone.
-    pub(crate) fn for_each_healed_world(&self, bounds: &Bounds, mut found: impl FnMut(Self)) {
+    pub(crate) fn for_each_recovery_start_state(
+        &self,
+        bounds: &Bounds,
+        mut found: impl FnMut(Self),
+    ) {
         let current = self
             .arbiter
             .record
@@ -475,7 +490,7 @@ impl<const N: usize> World<N> {
         let alone = current.iter().map(|node| (Nodes::only(node), false));
         for (alive, links) in [(all, true), (all, false)].into_iter().chain(alone) {
             let mut world = self.clone();
-            world.recovery_with_links = Some(links);
+            world.recovery_allows_reconnects = Some(links);
             world.faults_left = 0;
             for at in 0..N {
                 let me = node(at);

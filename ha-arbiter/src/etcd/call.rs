@@ -50,7 +50,8 @@ pub(super) enum Command {
 pub(super) struct Read {
     /// Only keys that were written after this revision are returned.
     pub(super) after_revision: u64,
-    /// Sends the read through etcd's log, where it cannot be stale.
+    /// Makes the read part of a write transaction, which goes through etcd's Raft log and so cannot
+    /// return stale data.
     pub(super) barrier: bool,
 }
 
@@ -85,7 +86,7 @@ impl Change {
     }
 
     /// Whether both changes write the same key, which etcd rejects within one transaction.
-    pub(super) fn overlaps(&self, other: &Change) -> bool {
+    pub(super) fn writes_same_key_as(&self, other: &Change) -> bool {
         let mut ours = self.operations.iter();
         ours.any(|ours| {
             other
@@ -126,7 +127,8 @@ pub(super) struct Header {
 pub(super) struct Listing {
     pub(super) header: Header,
     pub(super) changed: Vec<(Arc<str>, Entry)>,
-    /// The number of all keys, which reveals deletions.
+    /// The number of all keys below the prefix, changed or not. A lower number than expected shows
+    /// that a key was deleted.
     pub(super) count: u64,
 }
 

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 
 /// The fraction of its quota at which the database's size causes a warning.
-const NEARLY_FULL: f64 = 0.8;
+const QUOTA_WARNING_FRACTION: f64 = 0.8;
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Alarms {
@@ -38,7 +38,8 @@ impl Alarms {
     }
 }
 
-/// Reads a member's `/metrics`, because older versions report their quota nowhere else.
+/// Returns a warning if `metrics`, the text of a member's `/metrics`, shows the database near its
+/// quota. Older versions of etcd report the quota nowhere else.
 pub(super) fn quota_warning(metrics: &str) -> Option<String> {
     let gauge = |name: &str| {
         let mut values = metrics
@@ -48,7 +49,7 @@ pub(super) fn quota_warning(metrics: &str) -> Option<String> {
     };
     let quota = gauge("etcd_server_quota_backend_bytes").filter(|quota| *quota > 0.0)?;
     let used = gauge("etcd_mvcc_db_total_size_in_bytes")? / quota;
-    (used >= NEARLY_FULL).then(|| {
+    (used >= QUOTA_WARNING_FRACTION).then(|| {
         format!(
             "etcd's database has reached {:.0} % of its quota: set `auto-compaction-retention`, then compact and \
              defragment it",

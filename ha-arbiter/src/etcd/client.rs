@@ -25,11 +25,11 @@ pub struct Client(Arc<ConnectionPool>);
 struct ConnectionPool {
     options: EtcdOptions,
     idle_connections: Mutex<Vec<Http>>,
-    /// The number of voting members, set once it has been accepted. The inner `None` means that
-    /// etcd does not list its members to this user.
+    /// The number of etcd's voting members, set once `check_voters` has accepted it. The inner
+    /// `None` means that etcd does not list its members to this user.
     voters: OnceLock<Option<usize>>,
     /// The database's size when it was last found well within its quota.
-    last_uncritical_size: Mutex<Option<DatabaseSize>>,
+    last_db_size_without_warning: Mutex<Option<DatabaseSize>>,
 }
 
 impl Client {
@@ -40,12 +40,12 @@ impl Client {
     ///
     /// [`ErrorKind::Config`] for invalid endpoints or certificates.
     pub fn new(mut options: EtcdOptions) -> Result<Self> {
-        options.known = None;
+        options.known_cluster = None;
         Ok(Client(Arc::new(ConnectionPool {
             idle_connections: Mutex::new(vec![Http::new(options.clone())?]),
             options,
             voters: OnceLock::new(),
-            last_uncritical_size: Mutex::default(),
+            last_db_size_without_warning: Mutex::default(),
         })))
     }
 
@@ -54,7 +54,7 @@ impl Client {
     #[must_use]
     pub fn call(&self, call: Call) -> Reply {
         let result = self.with_connection(|http| {
-            self.check_members(http)?;
+            self.check_voter_count_once(http)?;
             execute_call(http, &call)
         });
         Reply {
@@ -72,7 +72,7 @@ impl Client {
     /// If that endpoint does not answer, or belongs to another cluster. It then stays unused.
     pub fn return_to_first(&self) -> Result<()> {
         let key = format!("{}/", self.0.options.prefix.trim_end_matches('/'));
-        self.with_connection(|http| http.return_to_first(&key))
+        self.with_connection(|http| http.return_to_first_endpoint(&key))
     }
 
     /// If the member in use is etcd's leader, passes that role to the [preferred](EtcdOptions::preferred_leader) one,
@@ -86,7 +86,7 @@ impl Client {
         let Some(endpoint) = &self.0.options.preferred_leader else {
             return Ok(false);
         };
-        self.with_connection(|http| leader::hand_over(http, endpoint))
+        self.with_connection(|http| leader::transfer_leadership(http, endpoint))
     }
 
     /// A warning if etcd has fewer than three members, or does not list them.
@@ -104,18 +104,22 @@ impl Client {
     pub fn capacity_warning(&self) -> Result<Option<String>> {
         self.with_connection(|http| {
             let list = serde_json::json!({"action": "GET"});
-            let alarms =
-                http.send_unless(Refusal::Forbidden, "maintenance/alarm", &list, Retry::Yes)?;
+            let alarms = http.send_tolerating_refusal(
+                Refusal::Forbidden,
+                "maintenance/alarm",
+                &list,
+                Retry::Yes,
+            )?;
             let alarms = alarms.and_then(|alarms| serde_json::from_value::<Alarms>(alarms).ok());
             Ok(alarms
                 .and_then(|alarms| alarms.warning())
                 .or_else(|| self.quota_warning(http))
                 .or_else(|| {
                     suitability::silent_members_warning((*self.0.voters.get()?)?, || {
-                        leader::absent_members(http)
+                        leader::silent_or_leaderless_endpoints(http)
                     })
                 })
-                .or_else(|| self.expiry_warning(expiry::WARNING_PERIOD)))
+                .or_else(|| self.expiry_warning(expiry::EXPIRY_WARNING_PERIOD)))
         })
     }
 
@@ -135,11 +139,11 @@ impl Client {
     fn quota_warning(&self, http: &mut Http) -> Option<String> {
         let last_size = || {
             self.0
-                .last_uncritical_size
+                .last_db_size_without_warning
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
         };
-        let status = http.send_unless(
+        let status = http.send_tolerating_refusal(
             Refusal::Forbidden,
             "maintenance/status",
             &serde_json::json!({}),
@@ -161,16 +165,17 @@ impl Client {
         let mut http = idle.map_or_else(|| Http::new(self.0.options.clone()), Ok)?;
         let result = work(&mut http);
         self.idle_connections().push(http);
-        // Members whose certificates have expired cannot reach each other, and answer no client.
+        // Mention an expired certificate in the error, because it may be the cause: etcd members
+        // with expired certificates cannot reach each other, and answer no client.
         result.map_err(|error| match self.expiry_warning(SignedDuration::ZERO) {
             Some(expired) => error.with_note(&expired),
             None => error,
         })
     }
 
-    fn check_members(&self, http: &mut Http) -> Result<()> {
+    fn check_voter_count_once(&self, http: &mut Http) -> Result<()> {
         if self.0.voters.get().is_none() {
-            let voters = http.voters()?;
+            let voters = http.count_voters()?;
             suitability::check_voters(voters, self.0.options.single_witness)?;
             self.0.voters.get_or_init(|| voters);
         }
@@ -192,7 +197,7 @@ fn execute_call(http: &mut Http, call: &Call) -> Result<Response> {
                 id: GatewayInt(0),
                 ttl: GatewayInt(length.as_secs().max(1)),
             };
-            send_and_convert(http, "lease/grant", &request, Retry::Yes, |lease: Lease| {
+            send_and_parse_response(http, "lease/grant", &request, Retry::Yes, |lease: Lease| {
                 let length = Duration::from_secs(lease.ttl.0);
                 (lease.id.0 != 0).then_some(Response::Granted(LeaseId(lease.id.0 as i64), length))
             })
@@ -202,7 +207,7 @@ fn execute_call(http: &mut Http, call: &Call) -> Result<Response> {
                 id: GatewayInt(id.0 as u64),
                 ttl: GatewayInt(0),
             };
-            send_and_convert(
+            send_and_parse_response(
                 http,
                 "lease/keepalive",
                 &request,
@@ -217,7 +222,7 @@ fn execute_call(http: &mut Http, call: &Call) -> Result<Response> {
         }
         Command::Read(read, preceding_operation) => {
             let request = Txn::read(&call.prefix, *read, preceding_operation.as_ref());
-            send_and_convert(http, "kv/txn", &request, Retry::Yes, |done: TxnResponse| {
+            send_and_parse_response(http, "kv/txn", &request, Retry::Yes, |done: TxnResponse| {
                 done.into_listing(&call.prefix)
             })
         }
@@ -225,14 +230,14 @@ fn execute_call(http: &mut Http, call: &Call) -> Result<Response> {
             let guarded = changes.iter().any(|change| change.guard.is_some());
             let retry = if guarded { Retry::No } else { Retry::Yes };
             let request = Txn::write(&call.prefix, changes);
-            send_and_convert(http, "kv/txn", &request, retry, |done: TxnResponse| {
-                done.into_written(changes.len())
+            send_and_parse_response(http, "kv/txn", &request, retry, |done: TxnResponse| {
+                done.into_write_response(changes.len())
             })
         }
     }
 }
 
-fn send_and_convert<R: DeserializeOwned>(
+fn send_and_parse_response<R: DeserializeOwned>(
     http: &mut Http,
     path: &str,
     request: &impl Serialize,
@@ -241,7 +246,8 @@ fn send_and_convert<R: DeserializeOwned>(
 ) -> Result<Response> {
     let malformed = |why: String| Error::new(ErrorKind::Malformed, format!("etcd, {path}"), why);
     let body = serde_json::to_value(request).map_err(|error| malformed(error.to_string()))?;
-    let Some(response) = http.send_unless(Refusal::NoSuchLease, path, &body, retry)? else {
+    let Some(response) = http.send_tolerating_refusal(Refusal::NoSuchLease, path, &body, retry)?
+    else {
         return Ok(Response::NoSuchLease);
     };
     let response =

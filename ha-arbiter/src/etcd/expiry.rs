@@ -7,7 +7,7 @@ use ureq::tls::{PemItem, parse_pem};
 use yasna::Tag;
 
 /// How long before a certificate expires the warning begins.
-pub(super) const WARNING_PERIOD: SignedDuration = SignedDuration::from_hours(30 * 24);
+pub(super) const EXPIRY_WARNING_PERIOD: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 /// The end of a certificate's validity: RFC 5280, section 4.1.
 fn not_after(der: &[u8]) -> Option<Timestamp> {
@@ -19,7 +19,8 @@ fn not_after(der: &[u8]) -> Option<Timestamp> {
     };
     let signed = fields(fields(der)?.first()?)?;
     let tag = |der: &Vec<u8>| yasna::parse_der(der, |reader| reader.read_tagged_der()).ok();
-    // The version is optional. The serial number, the algorithm and the issuer follow.
+    // In an X.509 certificate, the validity follows an optional version, the serial number, the
+    // signature algorithm and the issuer.
     let has_version = tag(signed.first()?)?.tag() == Tag::context(0);
     let time = tag(fields(signed.get(3 + usize::from(has_version))?)?.get(1)?)?;
     let text = std::str::from_utf8(time.value()).ok()?;
@@ -85,7 +86,7 @@ mod tests {
                 Some(ca.as_bytes()),
                 Some(client.as_bytes()),
                 now,
-                WARNING_PERIOD,
+                EXPIRY_WARNING_PERIOD,
             )
             .unwrap_or_default()
         };

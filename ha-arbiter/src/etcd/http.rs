@@ -24,15 +24,15 @@ use ureq::unversioned::transport::DefaultConnector;
 
 use super::known::Known;
 use super::names::AddressCache;
-use super::options::{EtcdOptions, without_login, without_logins};
+use super::options::{EtcdOptions, mask_credentials, mask_credentials_of_all};
 use super::refusal::Refusal;
 use super::wire::{encode_base64, parse_u64};
 use crate::error::{Error, ErrorKind, Result};
 
 /// The largest response, in bytes.
 const MAX_RESPONSE_BYTES: u64 = 64 << 20;
-/// How long an idle connection is kept. It outlasts the time between two checks of the other
-/// members, which would each need a TLS handshake otherwise.
+/// How long an idle connection is kept. This is longer than the interval between two health checks
+/// of the etcd members, so that a check needs no new TLS handshake.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(45);
 
 /// Whether a request with an unknown result may be repeated at another
@@ -54,16 +54,17 @@ pub(super) struct Http {
     endpoint_index: usize,
     /// The index of the endpoint to try first, shared with the other connections from the same
     /// options.
-    first_endpoint: Arc<AtomicUsize>,
+    shared_endpoint_index: Arc<AtomicUsize>,
     user: Option<(String, String)>,
     token: Option<String>,
     /// There is a user, but etcd's authentication was disabled at the last login.
     auth_disabled: bool,
-    known: Option<Known>,
+    known_cluster: Option<Known>,
     /// The put request that marks etcd as restored, for the nodes that cannot detect the restore
     /// themselves. It is cleared once it has been sent.
-    pub(super) restore_marker: Option<Value>,
-    /// A write without effect, which sends a transaction through etcd's log.
+    pub(super) restore_marker_request: Option<Value>,
+    /// An operation that changes no key. Adding it to a read transaction sends that transaction
+    /// through etcd's Raft log, so that its result cannot be stale.
     pub(super) barrier_operation: Option<Value>,
 }
 
@@ -71,13 +72,13 @@ pub(super) struct Http {
 impl fmt::Debug for Http {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Http")
-            .field("endpoints", &without_logins(&self.endpoints))
-            .field("known", &self.known)
+            .field("endpoints", &mask_credentials_of_all(&self.endpoints))
+            .field("known", &self.known_cluster)
             .finish_non_exhaustive()
     }
 }
 
-/// Why there is no usable answer.
+/// The reason why a request to one etcd endpoint gave no usable response.
 enum RequestFailure {
     /// The request did not arrive.
     NotSent(String),
@@ -100,7 +101,7 @@ impl Http {
         if endpoints.is_empty() {
             return Err(config_error("etcd", "no endpoint is given".to_owned()));
         }
-        for endpoint in &without_logins(&endpoints) {
+        for endpoint in &mask_credentials_of_all(&endpoints) {
             let is_https = endpoint.starts_with("https://");
             if !is_https && !endpoint.starts_with("http://") {
                 return Err(config_error(
@@ -126,8 +127,8 @@ impl Http {
                 reason = "what others want for keeping secrets for decades takes minutes to build"
             )]
             let mut provider = rustls::crypto::ring::default_provider();
-            // rustls offers a key for the first group, so X25519 goes first: etcd has no fast code
-            // for P-384.
+            // rustls sends a key share for the first key exchange group in this list. X25519 goes
+            // first, because etcd is slow at P-384.
             provider
                 .kx_groups
                 .sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
@@ -154,29 +155,30 @@ impl Http {
             address_cache: options.address_cache,
             endpoints,
             endpoint_index: 0,
-            first_endpoint: options.first_endpoint,
+            shared_endpoint_index: options.shared_endpoint_index,
             user: options.user,
             token: None,
             auth_disabled: false,
             barrier_operation: None,
-            known: options.known,
-            restore_marker: None,
+            known_cluster: options.known_cluster,
+            restore_marker_request: None,
         })
     }
 
-    pub(super) fn known(&self) -> Option<Known> {
-        self.known
+    pub(super) fn known_cluster(&self) -> Option<Known> {
+        self.known_cluster
     }
 
-    pub(super) fn learn(&mut self, other: Known) {
-        self.known = Some(self.known.map_or(other, |known| known.and(other)));
+    pub(super) fn merge_known_cluster(&mut self, other: Known) {
+        self.known_cluster = Some(self.known_cluster.map_or(other, |known| known.and(other)));
     }
 
     /// Sends a request, and checks the cluster's identity and revision in the response.
     pub(super) fn send_checked(&mut self, path: &str, body: &Value, retry: Retry) -> Result<Value> {
         self.refuse_if_restored()?;
         let mut answer = self.send(path, body, retry)?;
-        let newest = self.known.map_or(0, |known| known.revision);
+        let newest = self.known_cluster.map_or(0, |known| known.revision);
+        // If the response is older than a revision seen before, repeat the transaction as a write.
         // A read can be stale in etcd before 3.4.42, 3.5.28 and 3.6.9, but a write cannot.
         if path == "kv/txn"
             && retry == Retry::Yes
@@ -188,7 +190,7 @@ impl Http {
             }
             answer = self.send(path, &body, retry)?;
         }
-        self.check_cluster(path, answer)
+        self.check_cluster_id_and_revision(path, answer)
     }
 
     pub(super) fn endpoints(&self) -> &[String] {
@@ -196,7 +198,7 @@ impl Http {
     }
 
     /// Each endpoint, without its password, and its version.
-    pub(super) fn versions(&self) -> Vec<(String, Result<String>)> {
+    pub(super) fn server_versions(&self) -> Vec<(String, Result<String>)> {
         #[derive(serde::Deserialize)]
         struct Versions {
             etcdserver: String,
@@ -213,7 +215,7 @@ impl Http {
         endpoints
             .map(|endpoint| {
                 (
-                    without_login(endpoint),
+                    mask_credentials(endpoint),
                     version(endpoint).map_err(|failure| failure.into_error(endpoint)),
                 )
             })
@@ -234,20 +236,21 @@ impl Http {
     pub(super) fn metrics(&self) -> Option<String> {
         let endpoint = self
             .endpoints
-            .get(self.first_endpoint.load(Ordering::Relaxed))?;
+            .get(self.shared_endpoint_index.load(Ordering::Relaxed))?;
         self.get(endpoint, "metrics").ok()
     }
 
     /// Counts the voting members. `None`: etcd lists them only to root, as it does from 3.4.42,
     /// 3.5.28 and 3.6.9 on.
-    pub(super) fn voters(&mut self) -> Result<Option<usize>> {
+    pub(super) fn count_voters(&mut self) -> Result<Option<usize>> {
         const PATH: &str = "cluster/member/list";
         self.refuse_if_restored()?;
-        let Some(listed) = self.send_unless(Refusal::Forbidden, PATH, &json!({}), Retry::Yes)?
+        let Some(listed) =
+            self.send_tolerating_refusal(Refusal::Forbidden, PATH, &json!({}), Retry::Yes)?
         else {
             return Ok(None);
         };
-        let listed = self.check_cluster(PATH, listed)?;
+        let listed = self.check_cluster_id_and_revision(PATH, listed)?;
         let all = listed["members"].as_array().into_iter().flatten();
         Ok(Some(
             all.filter(|member| member["isLearner"] != true).count(),
@@ -256,8 +259,8 @@ impl Http {
 
     /// Goes back to the first endpoint if it answers a linearizable read of `key`, for the same
     /// cluster as the endpoint in use.
-    pub(super) fn return_to_first(&mut self, key: &str) -> Result<()> {
-        if self.first_endpoint.load(Ordering::Relaxed) == 0 {
+    pub(super) fn return_to_first_endpoint(&mut self, key: &str) -> Result<()> {
+        if self.shared_endpoint_index.load(Ordering::Relaxed) == 0 {
             return Ok(());
         }
         let body = json!({"key": encode_base64(key), "count_only": true});
@@ -272,13 +275,18 @@ impl Http {
             })?;
         let found = cluster(answer)?;
         if found != known {
-            return Err(other_cluster_error(without_login(endpoint), found, known));
+            return Err(other_cluster_error(
+                mask_credentials(endpoint),
+                found,
+                known,
+            ));
         }
-        self.first_endpoint.store(0, Ordering::Relaxed);
+        self.shared_endpoint_index.store(0, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Sends a request to the endpoint that answered last, and to the others if that is harmless.
+    /// Sends a request to the endpoint that answered last. If that one fails, tries the others,
+    /// provided that the request was not executed or `retry` allows repeating it.
     pub(super) fn send(&mut self, path: &str, body: &Value, retry: Retry) -> Result<Value> {
         self.send_as_user(path, body, retry)
             .map_err(|(endpoint, failure)| failure.into_error(&endpoint))
@@ -290,8 +298,9 @@ impl Http {
             .map_err(|failure| failure.into_error(endpoint))
     }
 
-    /// As [`send`](Self::send), with `None` for the `expected` refusal.
-    pub(super) fn send_unless(
+    /// Sends a request like [`send`](Self::send), but returns `None` instead of an error if etcd
+    /// answers with the `expected` refusal.
+    pub(super) fn send_tolerating_refusal(
         &mut self,
         expected: Refusal,
         path: &str,
@@ -345,7 +354,7 @@ impl Http {
         retry: Retry,
     ) -> Result<Value, (String, RequestFailure)> {
         let mut result = None;
-        self.endpoint_index = self.first_endpoint.load(Ordering::Relaxed);
+        self.endpoint_index = self.shared_endpoint_index.load(Ordering::Relaxed);
         for _ in 0..self.endpoints.len() {
             let endpoint = self.endpoints[self.endpoint_index].clone();
             let failure = match self.post_to_endpoint(&endpoint, path, body) {
@@ -363,7 +372,7 @@ impl Http {
             };
             self.address_cache.mark_for_lookup(&endpoint);
             self.endpoint_index = (self.endpoint_index + 1) % self.endpoints.len();
-            self.first_endpoint
+            self.shared_endpoint_index
                 .store(self.endpoint_index, Ordering::Relaxed);
             result = Some((endpoint, failure));
             if !may_try_next {
@@ -435,7 +444,7 @@ impl Http {
     }
 
     /// Refuses a response from another etcd cluster, or from an older state of the known cluster.
-    fn check_cluster(&mut self, path: &str, answer: Value) -> Result<Value> {
+    fn check_cluster_id_and_revision(&mut self, path: &str, answer: Value) -> Result<Value> {
         let header = match &answer["header"] {
             Value::Null => &answer["result"]["header"],
             header => header,
@@ -445,42 +454,45 @@ impl Http {
             revision: parse_u64(&header["revision"])?,
             ..Known::default()
         };
-        let known = *self.known.get_or_insert(found);
+        let known = *self.known_cluster.get_or_insert(found);
         if found.cluster != known.cluster {
-            let endpoint = without_login(&self.endpoints[self.endpoint_index]);
+            let endpoint = mask_credentials(&self.endpoints[self.endpoint_index]);
             return Err(other_cluster_error(endpoint, found.cluster, known.cluster));
         }
-        // Only results that a majority has confirmed have the newest revision.
+        // An older revision proves a restore from a backup only in the response to a transaction,
+        // which a majority has confirmed. Other responses may come from a member that lags.
         let restored = path == "kv/txn" && found.revision < known.revision;
-        self.learn(Known { restored, ..found });
+        self.merge_known_cluster(Known { restored, ..found });
         self.refuse_if_restored()?;
         Ok(answer)
     }
 
     /// Refuses a record whose `revision` is older than that of a record seen before.
-    pub(super) fn check_record(&mut self, revision: u64) -> Result<()> {
-        if let Some(known) = &mut self.known {
+    pub(super) fn check_record_revision(&mut self, revision: u64) -> Result<()> {
+        if let Some(known) = &mut self.known_cluster {
             known.restored |= revision < known.record;
             known.record = known.record.max(revision);
         }
         self.refuse_if_restored()
     }
 
-    /// Fails if etcd is known to be restored, after trying to leave the marker for the other nodes.
+    /// Fails if etcd is known to have been restored from a backup. It first tries to write the key
+    /// that tells the other nodes about the restore.
     fn refuse_if_restored(&mut self) -> Result<()> {
-        if !self.known.is_some_and(|known| known.restored) {
+        if !self.known_cluster.is_some_and(|known| known.restored) {
             return Ok(());
         }
-        if let Some(put) = self.restore_marker.take()
+        if let Some(put) = self.restore_marker_request.take()
             && self.send("kv/put", &put, Retry::Yes).is_err()
         {
-            self.restore_marker = Some(put);
+            self.restore_marker_request = Some(put);
         }
         Err(restored_error())
     }
 }
 
-/// The refusal of another etcd cluster than the known one.
+/// The error for a response from the etcd cluster with the id `found`, when earlier responses came
+/// from the cluster `known`.
 pub(super) fn other_cluster_error(object: impl Into<String>, found: u64, known: u64) -> Error {
     let why = format!(
         "it belongs to the cluster {found:x}, not to {known:x} as before: correct the endpoints; if \
@@ -489,7 +501,7 @@ pub(super) fn other_cluster_error(object: impl Into<String>, found: u64, known: 
     Error::new(ErrorKind::Unfit, object, why)
 }
 
-/// The refusal of an etcd whose revisions went back.
+/// The error for an etcd that was restored from a backup, so that its revisions went back.
 pub(super) fn restored_error() -> Error {
     let why = "its revisions went back: it was restored from a backup, and its record may name a node with old data; stop \
                the agents on all nodes, run `failover-agent forget` on each, and start them again";
@@ -541,9 +553,9 @@ impl RequestFailure {
                 ErrorKind::Denied,
                 format!("TLS certificate rejected: {why}"),
             ),
-            RequestFailure::Refused(refusal, text) => refusal.explain(text),
+            RequestFailure::Refused(refusal, text) => refusal.error_kind_and_advice(text),
         };
-        let shown = without_login(endpoint);
+        let shown = mask_credentials(endpoint);
         Error::new(
             kind,
             format!("etcd at {shown}"),

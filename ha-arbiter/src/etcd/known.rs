@@ -11,7 +11,8 @@ pub struct Known {
     /// The revision of the newest record that was seen. After a restore, writes to other keys raise
     /// etcd's revision again, but the record's revision still reveals the restore.
     pub record: u64,
-    /// An older state was seen. The cluster is refused from then on, whatever its revisions become.
+    /// etcd has returned an older revision than before, so it was restored from a backup. The
+    /// cluster is refused from then on, even after its revisions have grown again.
     pub restored: bool,
 }
 

@@ -37,7 +37,7 @@ impl Status {
 
 /// Passes the leadership to the member at `endpoint`, if the member in use is the leader. Returns
 /// whether it did.
-pub(super) fn hand_over(http: &mut Http, endpoint: &str) -> Result<bool> {
+pub(super) fn transfer_leadership(http: &mut Http, endpoint: &str) -> Result<bool> {
     let own = Status::parse(http.send(STATUS_PATH, &json!({}), Retry::Yes)?);
     let Some(own) = own.filter(|own| own.leader == own.header.member_id) else {
         return Ok(false);
@@ -61,12 +61,13 @@ pub(super) fn hand_over(http: &mut Http, endpoint: &str) -> Result<bool> {
 }
 
 /// The endpoints that do not answer, and those that are cut off from a leader that others follow.
-pub(super) fn absent_members(http: &Http) -> Vec<String> {
-    // A member may refuse its status to this user. It then counts as present.
+pub(super) fn silent_or_leaderless_endpoints(http: &Http) -> Vec<String> {
+    // A member that refuses to show its status to this user gives `None`, and is not reported as
+    // absent.
     let has_leader = |endpoint| {
         Some(Status::parse(http.send_to(endpoint, STATUS_PATH, &json!({})).ok()?).is_some())
     };
-    let members = http.endpoints().iter().zip(http.versions());
+    let members = http.endpoints().iter().zip(http.server_versions());
     let members: Vec<_> = members
         .map(|(endpoint, (name, version))| (name, version.ok().map(|_| has_leader(endpoint))))
         .collect();

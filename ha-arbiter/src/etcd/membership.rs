@@ -39,8 +39,8 @@ impl Membership {
     ///
     /// Unless an endpoint belongs to a majority.
     pub fn list(&mut self) -> Result<Vec<Member>> {
-        // A member lists the others even without a majority, and its list may lag behind. This read
-        // fails unless the endpoint belongs to a majority.
+        // Read a key first, which fails unless the endpoint belongs to a majority. A member without
+        // a majority would still return a member list, which may be out of date.
         self.0.send(
             "kv/range",
             &json!({"key": encode_base64("/"), "count_only": true}),

@@ -18,7 +18,7 @@ use super::names::AddressCache;
 pub struct EtcdOptions {
     pub(super) endpoints: Vec<String>,
     /// The index of the endpoint to try first, shared by all clones.
-    pub(super) first_endpoint: Arc<AtomicUsize>,
+    pub(super) shared_endpoint_index: Arc<AtomicUsize>,
     pub(super) address_cache: AddressCache,
     pub(super) prefix: String,
     pub(super) deadline: Duration,
@@ -29,7 +29,7 @@ pub struct EtcdOptions {
     pub(super) user: Option<(String, String)>,
     pub(super) single_witness: bool,
     pub(super) preferred_leader: Option<String>,
-    pub(super) known: Option<Known>,
+    pub(super) known_cluster: Option<Known>,
     pub(super) machine_id: Option<String>,
 }
 
@@ -45,8 +45,8 @@ impl EtcdOptions {
             user: None,
             single_witness: false,
             preferred_leader: None,
-            known: None,
-            first_endpoint: Arc::default(),
+            known_cluster: None,
+            shared_endpoint_index: Arc::default(),
             address_cache: AddressCache::default(),
             machine_id: None,
         }
@@ -110,7 +110,7 @@ impl EtcdOptions {
 
     /// The state of the cluster that an earlier process has stored ([`Etcd::known`](super::Etcd::known)).
     pub fn known(mut self, known: Known) -> Self {
-        self.known = Some(known);
+        self.known_cluster = Some(known);
         self
     }
 }
@@ -119,7 +119,7 @@ impl EtcdOptions {
 impl fmt::Debug for EtcdOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EtcdOptions")
-            .field("endpoints", &without_logins(&self.endpoints))
+            .field("endpoints", &mask_credentials_of_all(&self.endpoints))
             .field("prefix", &self.prefix)
             .field("deadline", &self.deadline)
             .field("user", &self.user.as_ref().map(|(name, _)| name))
@@ -128,7 +128,7 @@ impl fmt::Debug for EtcdOptions {
 }
 
 /// Masks the user and the password that an endpoint may contain, so that it can appear in messages.
-pub(super) fn without_login(endpoint: &str) -> String {
+pub(super) fn mask_credentials(endpoint: &str) -> String {
     let Some((login, host)) = endpoint.rsplit_once('@') else {
         return endpoint.to_owned();
     };
@@ -136,6 +136,6 @@ pub(super) fn without_login(endpoint: &str) -> String {
     format!("{scheme}***@{host}")
 }
 
-pub(super) fn without_logins(endpoints: &[String]) -> Vec<String> {
-    endpoints.iter().map(|e| without_login(e)).collect()
+pub(super) fn mask_credentials_of_all(endpoints: &[String]) -> Vec<String> {
+    endpoints.iter().map(|e| mask_credentials(e)).collect()
 }

@@ -33,7 +33,7 @@ pub(super) enum Refusal {
 
 impl Refusal {
     pub(super) fn new(code: u64, message: &str) -> Self {
-        const BY_MESSAGE: [(&str, Refusal); 7] = [
+        const REFUSALS_BY_MESSAGE: [(&str, Refusal); 7] = [
             ("not supported for learner", Refusal::NotServing),
             ("too many requests", Refusal::NotServing),
             ("invalid auth token", Refusal::LoginNeeded),
@@ -42,7 +42,10 @@ impl Refusal {
             ("authentication is not enabled", Refusal::AuthDisabled),
             ("permission denied", Refusal::Forbidden),
         ];
-        if let Some((_, refusal)) = BY_MESSAGE.iter().find(|(text, _)| message.contains(text)) {
+        if let Some((_, refusal)) = REFUSALS_BY_MESSAGE
+            .iter()
+            .find(|(text, _)| message.contains(text))
+        {
             return *refusal;
         }
         let about_login = message.contains("auth") || message.contains("user");
@@ -64,7 +67,7 @@ impl Refusal {
     }
 
     /// The kind of error, and etcd's message with a remedy.
-    pub(super) fn explain(self, message: String) -> (ErrorKind, String) {
+    pub(super) fn error_kind_and_advice(self, message: String) -> (ErrorKind, String) {
         match self {
             Refusal::NoSpace => {
                 let remedy =

@@ -83,7 +83,8 @@ pub struct Session<T> {
     now: Duration,
     last_call_id: u64,
     resources: BTreeMap<Arc<str>, Resource>,
-    /// Removed resources, whose keys must not stay on the node's lease.
+    /// The names of removed resources. The session deletes those of their keys that are attached to
+    /// the node's lease.
     removed_resources: BTreeSet<Arc<str>>,
     mirror: Mirror,
     pending: Vec<PendingTask<T>>,
@@ -93,8 +94,9 @@ pub struct Session<T> {
     /// Writes that the last read has shown to be necessary, such as deleting an unrenewed owner
     /// key. If they fail, the next read plans them again.
     upkeep_changes: Vec<Change>,
-    /// Upkeep changes were sent, so a read follows at once to see their effect.
-    read_after_write: bool,
+    /// The write in flight includes `upkeep_changes`, so the session reads again as soon as that
+    /// write has succeeded.
+    needs_read_after_write: bool,
     /// The revision at which notes were last written, or zero if a read has been processed since. A
     /// read with an older revision does not show those notes yet.
     notes_written_revision: u64,
@@ -107,22 +109,23 @@ pub struct Session<T> {
 
     /// The node's lease, to which its owner keys and its sign of life are attached.
     lease: Option<LeaseId>,
-    /// A write has named an expired lease, and no keep-alive has been answered since.
-    lease_in_doubt: bool,
+    /// etcd has rejected a write because one of its leases had expired. Writes do not use the
+    /// node's lease until a keep-alive or a new grant shows that it is valid.
+    lease_may_have_expired: bool,
     /// The error with which a full etcd has refused the node's lease.
     lease_refusal: Option<Error>,
     /// The length of the lease that etcd has granted, if it is longer than requested.
-    longer_lease: Option<Duration>,
+    overlong_granted_lease: Option<Duration>,
     /// The last read had an older revision than an earlier response. The next read then goes
     /// through etcd's log, to tell a stale read from a restore.
-    last_read_was_older: bool,
+    last_read_had_older_revision: bool,
     /// The times of the first and the last successful read since etcd was last unreachable.
-    reachable_span: Option<(Duration, Duration)>,
+    successful_reads_span: Option<(Duration, Duration)>,
     /// Each renewal and each write includes a sign of life. See [`Session::show_renewals`].
-    shows_renewals: bool,
+    renewals_write_alive_key: bool,
     wants_fence_lock: bool,
     /// The revision of the last fence lock that this session has begun to release.
-    released_fence_lock: u64,
+    released_fence_lock_revision: u64,
 }
 
 /// Schedules the calls of one kind (lease, read or write), of which at most one is in flight.
@@ -195,21 +198,21 @@ impl<T> Session<T> {
             events: VecDeque::new(),
             note_outbox: BTreeMap::new(),
             upkeep_changes: Vec::new(),
-            read_after_write: false,
+            needs_read_after_write: false,
             notes_written_revision: 0,
             last_error: None,
             lease_lane: CallLane::IDLE,
             read_lane: CallLane::IDLE,
             write_lane: CallLane::IDLE,
             lease: None,
-            lease_in_doubt: false,
+            lease_may_have_expired: false,
             lease_refusal: None,
-            longer_lease: None,
-            last_read_was_older: false,
-            reachable_span: None,
-            shows_renewals: false,
+            overlong_granted_lease: None,
+            last_read_had_older_revision: false,
+            successful_reads_span: None,
+            renewals_write_alive_key: false,
             wants_fence_lock: false,
-            released_fence_lock: 0,
+            released_fence_lock_revision: 0,
         }
     }
 
@@ -239,7 +242,7 @@ impl<T> Session<T> {
         self.removed_resources
             .extend(self.resources.remove(resource).map(|removed| removed.name));
         let error = config_error(resource, "it was removed from the etcd session");
-        self.fail_pending(&error, |pending| *pending.resource == *resource);
+        self.fail_pending_tasks(&error, |pending| *pending.resource == *resource);
     }
 
     /// Queues a request. It results in exactly one [`Event`], within the request timeout.
@@ -247,7 +250,7 @@ impl<T> Session<T> {
         if matches!(request, Request::Acquire(_) | Request::Renew(_))
             && let Some(resource) = self.resources.get_mut(resource)
         {
-            resource.claimed_until = now + self.config.lease;
+            resource.owner_key_expires_at = now + self.config.lease;
         }
         self.queue_task(now, resource, tag, Task::Request(request));
     }
@@ -266,7 +269,7 @@ impl<T> Session<T> {
     /// Ends this session's lease on one resource now, and leaves the record as it is.
     pub fn vacate(&mut self, resource: &str) {
         if let Some(resource) = self.resources.get_mut(resource)
-            && !std::mem::take(&mut resource.claimed_until).is_zero()
+            && !std::mem::take(&mut resource.owner_key_expires_at).is_zero()
         {
             self.read_lane.due_at = Duration::ZERO;
         }
@@ -279,11 +282,15 @@ impl<T> Session<T> {
         let Some(resource) = self.resources.get_mut(resource) else {
             return;
         };
-        let before = resource.own_notes.remove(&key);
+        let before = resource.notes_on_node_lease.remove(&key);
         if let (Some(own), Lifetime::Node) = (&text, lifetime) {
-            resource.own_notes.insert(Arc::clone(&key), Arc::clone(own));
-            // Until a read shows otherwise, another machine may be using this node's name.
-            if before == text || !resource.is_usable() {
+            resource
+                .notes_on_node_lease
+                .insert(Arc::clone(&key), Arc::clone(own));
+            // Queue no write if the text is unchanged, or if the resource has no successful read
+            // yet. Only a read shows whether another machine uses this node's name;
+            // `plan_upkeep_writes` then queues the note.
+            if before == text || !resource.was_read_successfully() {
                 return;
             }
         }
@@ -300,7 +307,7 @@ impl<T> Session<T> {
     /// From now on, each renewal and each write is a [sign of life](Self::heard) in the same transaction. Call it before
     /// promising a [client lease](crate::Silence) in a note. An etcd that is full then confirms no renewal.
     pub fn show_renewals(&mut self) {
-        self.shows_renewals = true;
+        self.renewals_write_alive_key = true;
     }
 
     /// Takes or releases the lock that lets only one node of the prefix fence at a time.
@@ -313,19 +320,21 @@ impl<T> Session<T> {
     /// The next call to make. Repeat until it is `None`, after queueing all requests that are due.
     pub fn poll(&mut self, now: Duration) -> Option<Call> {
         self.now = now;
-        self.expire_overdue();
+        self.expire_overdue_work();
         let (id, deadline) = (self.last_call_id + 1, now + self.config.timeout);
         let command = if let Some((purpose, command)) = self.next_lease_call() {
             self.lease_lane.in_flight = Some((id, deadline, purpose));
             command
-        } else if let Some(changes) = self.next_write() {
+        } else if let Some(changes) = self.next_write_batch() {
             self.write_lane.in_flight = Some((id, deadline, ()));
             Command::Write(changes)
         } else {
             let read = self.next_read()?;
             self.read_lane.in_flight = Some((id, deadline, read));
-            let sign = self.lease.filter(|_| self.shows_renewals && read.barrier);
-            Command::Read(read, sign.map(|lease| self.sign_of_life(lease)))
+            let sign = self
+                .lease
+                .filter(|_| self.renewals_write_alive_key && read.barrier);
+            Command::Read(read, sign.map(|lease| self.put_alive_key_operation(lease)))
         };
         self.last_call_id = id;
         Some(Call {
@@ -344,11 +353,11 @@ impl<T> Session<T> {
             self.mirror.require_full_read();
         }
         if let Some(purpose) = self.lease_lane.finish_call(&reply) {
-            self.handle_lease(purpose, reply.result);
+            self.handle_lease_response(purpose, reply.result);
         } else if let Some(read) = self.read_lane.finish_call(&reply) {
-            self.handle_read(read, reply.result);
+            self.handle_read_response(read, reply.result);
         } else if self.write_lane.finish_call(&reply).is_some() {
-            self.handle_write(reply.result);
+            self.handle_write_response(reply.result);
         }
     }
 
@@ -400,7 +409,7 @@ impl<T> Session<T> {
     /// The cluster's identity and revisions, for the next process to pass to [`add`](Self::add).
     #[must_use]
     pub fn known(&self, resource: &str) -> Option<Known> {
-        self.resources.get(resource)?.known
+        self.resources.get(resource)?.known_cluster
     }
 
     /// When a new sign of life of `node` was last read. A session gives one in each renewal
@@ -420,7 +429,7 @@ impl<T> Session<T> {
     /// Since when every read has succeeded. `None` if the last one failed, or is overdue.
     #[must_use]
     pub fn reachable_since(&self) -> Option<Duration> {
-        let (first, last) = self.reachable_span?;
+        let (first, last) = self.successful_reads_span?;
         (self.now <= last + self.config.renew + self.config.timeout).then_some(first)
     }
 
@@ -428,7 +437,7 @@ impl<T> Session<T> {
     #[must_use]
     pub fn holds_fence_lock(&self) -> bool {
         let is_ours = |lock: &Entry| {
-            lock.value == self.config.node && lock.revision != self.released_fence_lock
+            lock.value == self.config.node && lock.revision != self.released_fence_lock_revision
         };
         self.wants_fence_lock
             && self.reachable_since().is_some()
@@ -444,10 +453,10 @@ impl<T> Session<T> {
     /// A warning if etcd grants longer leases than requested.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
-        self.longer_lease.map(suitability::lease_warning)
+        self.overlong_granted_lease.map(suitability::lease_warning)
     }
 
-    fn sign_of_life(&self, lease: LeaseId) -> Operation {
+    fn put_alive_key_operation(&self, lease: LeaseId) -> Operation {
         Operation::Put(Arc::clone(&self.alive_key), Arc::default(), Some(lease))
     }
 
@@ -470,7 +479,7 @@ impl<T> Session<T> {
     }
 
     /// Ends the notes, calls and requests whose deadline has passed.
-    fn expire_overdue(&mut self) {
+    fn expire_overdue_work(&mut self) {
         let now = self.now;
         self.note_outbox.retain(|_, note| match note.lifetime {
             Lifetime::For(length) => now < *note.first_polled_at.get_or_insert(now) + length,
@@ -490,7 +499,7 @@ impl<T> Session<T> {
             .first()
             .is_some_and(|oldest| now >= oldest.deadline)
         {
-            self.fail_pending(&self.timeout_error(), |pending| now >= pending.deadline);
+            self.fail_pending_tasks(&self.timeout_error(), |pending| now >= pending.deadline);
         }
     }
 
@@ -503,7 +512,7 @@ impl<T> Session<T> {
     }
 
     /// Ends each pending task for which `affected` holds with `error`.
-    fn fail_pending(&mut self, error: &Error, affected: impl Fn(&PendingTask<T>) -> bool) {
+    fn fail_pending_tasks(&mut self, error: &Error, affected: impl Fn(&PendingTask<T>) -> bool) {
         let failed = self.pending.extract_if(.., |pending| affected(pending));
         self.events
             .extend(failed.map(|pending| pending.into_event(Err(error.clone()))));
@@ -517,7 +526,7 @@ impl<P: Copy> CallLane<P> {
         last_call_failed: false,
     };
 
-    /// The purpose of the call in flight, if `reply` ends it.
+    /// If `reply` answers the call in flight, frees the lane and returns that call's purpose.
     fn finish_call(&mut self, reply: &Reply) -> Option<P> {
         let (_, _, purpose) = self.in_flight.take_if(|(id, ..)| *id == reply.id)?;
         self.last_call_failed = reply.result.is_err();
@@ -535,7 +544,7 @@ impl<P: Copy> CallLane<P> {
     }
 
     /// Whether the periodic call is due. If so, schedules the next one.
-    fn take_due(&mut self, now: Duration, interval: Duration) -> bool {
+    fn take_due_periodic_call(&mut self, now: Duration, interval: Duration) -> bool {
         let is_due = now >= self.due_at;
         if is_due {
             (self.due_at, self.last_call_failed) = (next_multiple(now, interval), false);
@@ -570,7 +579,8 @@ impl<T> PendingTask<T> {
 impl OutgoingNote {
     fn new(text: Option<Arc<str>>, lifetime: Lifetime) -> Self {
         OutgoingNote {
-            // A deletion needs no lease.
+            // A note without text is a deletion. It counts as `Permanent`, so that it does not wait
+            // for a lease.
             lifetime: if text.is_some() {
                 lifetime
             } else {

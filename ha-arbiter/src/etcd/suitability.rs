@@ -39,7 +39,8 @@ pub(super) fn silent_members_warning(
     voters: usize,
     list_silent_members: impl Fn() -> Vec<String>,
 ) -> Option<String> {
-    // A busy member may miss one request, so a member counts as silent only in a second round.
+    // A busy member may miss one request, so the members are asked a second time before any is
+    // reported as silent.
     let is_suspect = voters >= 3 && !list_silent_members().is_empty();
     let silent = if is_suspect {
         list_silent_members()
@@ -63,7 +64,7 @@ pub(super) fn lease_warning(granted: Duration) -> String {
 }
 
 /// Refuses a `value` that another machine has written under this node's name.
-pub(super) fn check_writer(
+pub(super) fn reject_duplicate_node_name(
     value: &str,
     resource: &str,
     node: &str,

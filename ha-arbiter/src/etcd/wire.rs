@@ -46,7 +46,8 @@ pub(super) fn parse_u64(value: &Value) -> Result<u64> {
     match value {
         Value::Null => Ok(0),
         Value::String(digits) => {
-            // Lease ids are signed.
+            // etcd's lease ids can be negative, so a negative number is accepted and kept as its
+            // bit pattern.
             let signed = digits.parse::<i64>().map(|number| number as u64);
             digits
                 .parse()
@@ -73,8 +74,8 @@ impl OwnerValue<'_> {
     }
 }
 
-/// The record as JSON in etcd. It has node names, so that nodes with different placements cannot
-/// confuse two nodes.
+/// The ownership record as etcd stores it, in JSON. It identifies nodes by name, because two nodes
+/// with different placement files may number the nodes differently.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     epoch: u64,

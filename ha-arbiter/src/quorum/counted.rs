@@ -22,8 +22,8 @@ const MAX_POLL_GAP: Duration = Duration::from_secs(2);
 pub struct Pair {
     /// This node is Primary, and has a quorum.
     pub serves: bool,
-    /// This node's disks are UpToDate or Consistent, and no handler keeps DRBD from telling the
-    /// peer.
+    /// This node's disks are UpToDate or Consistent, and no running handler keeps DRBD from
+    /// reporting that state to the peer.
     pub good: bool,
     /// The peer is connected.
     pub connected: bool,
@@ -50,13 +50,13 @@ pub struct Pair {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Counted {
     /// The peer is known to count this node as a voter, so it cannot keep quorum alone.
-    is_counted: bool,
+    is_counted_as_voter: bool,
     /// Since when both replicas have been connected and up to date without interruption.
     in_sync_since: Option<Duration>,
     /// The time of the last poll. The fields below hold the [`Pair`] values of that poll.
     last_poll_at: Option<Duration>,
     was_connected: bool,
-    last_meetings: u64,
+    last_connection_counter: u64,
     generation: u64,
 }
 
@@ -66,7 +66,7 @@ impl Counted {
     #[must_use]
     pub fn recalled(generation: u64, same_boot: bool) -> Self {
         Counted {
-            is_counted: true,
+            is_counted_as_voter: true,
             was_connected: same_boot,
             generation,
             ..Counted::default()
@@ -79,32 +79,35 @@ impl Counted {
             .last_poll_at
             .is_some_and(|last_poll_at| now <= last_poll_at + MAX_POLL_GAP);
         let may_have_missed_resync = !polled_recently && seen.generation != self.generation;
-        let has_reconnected = self.last_poll_at.is_some() && seen.meetings != self.last_meetings;
-        // A Primary that resyncs from this node can continue alone as soon as the resync ends, and
-        // this node may never learn of that end.
+        let has_reconnected =
+            self.last_poll_at.is_some() && seen.meetings != self.last_connection_counter;
+        // This node cannot rely on its vote while the peer is a Primary that resyncs from it. That
+        // peer can keep quorum alone as soon as the resync ends, and this node may never learn that
+        // it has ended.
         let good = seen.good && !(seen.behind && seen.served);
         if !good
             || may_have_missed_resync
             || has_reconnected
             || (seen.connected && !self.was_connected)
         {
-            (self.is_counted, self.in_sync_since) = (false, None);
+            (self.is_counted_as_voter, self.in_sync_since) = (false, None);
         }
         self.in_sync_since =
             (good && seen.connected && !seen.behind).then(|| self.in_sync_since.unwrap_or(now));
         let has_outlasted_detection =
             |in_sync_since| now >= in_sync_since + required_connection_time(notices);
-        self.is_counted |= seen.serves
+        self.is_counted_as_voter |= seen.serves
             || (good && seen.behind)
             || self.in_sync_since.is_some_and(has_outlasted_detection);
         (self.last_poll_at, self.was_connected) = (Some(now), seen.connected);
-        (self.last_meetings, self.generation) = (seen.meetings, seen.generation);
+        (self.last_connection_counter, self.generation) = (seen.meetings, seen.generation);
     }
 
-    /// The generation of the data here, if the peer cannot keep quorum alone.
+    /// Returns this node's DRBD data generation if the peer is known to count this node as a voter,
+    /// and so cannot keep quorum alone.
     #[must_use]
     pub fn sure_of(&self) -> Option<u64> {
-        self.is_counted.then_some(self.generation)
+        self.is_counted_as_voter.then_some(self.generation)
     }
 
     /// When the peer's agent will know that its vote counts, if nothing changes. `None` while the

@@ -11,9 +11,13 @@ impl<const N: usize> World<N> {
                 continue;
             }
             host.connected = host.connected.without(peer);
-            host.has_new_loss = true;
-            if host.primary && good && !is_broken(Broken::NoFreeze) && !host.has_bounded_clocks() {
-                host.suspended_for = host.suspended_for.with(peer);
+            host.lost_connection_since_poll = true;
+            if host.primary
+                && good
+                && !is_rule_broken(Broken::NoFreeze)
+                && !host.has_bounded_clocks()
+            {
+                host.io_suspended_for_peers = host.io_suspended_for_peers.with(peer);
             }
         }
     }
@@ -25,7 +29,7 @@ impl<const N: usize> World<N> {
         if self.host(one).primary && self.host(other).primary {
             return false;
         }
-        let lacks = pairs.map(|(me, peer)| self.lacks_write_of(me, peer));
+        let lacks = pairs.map(|(me, peer)| self.lacks_write_held_by(me, peer));
         for (at, (me, _)) in pairs.into_iter().enumerate() {
             // In DRBD a Primary cannot be the target of a resync.
             if lacks[at]
@@ -38,8 +42,8 @@ impl<const N: usize> World<N> {
         for (at, (me, peer)) in pairs.into_iter().enumerate() {
             let host = self.host_mut(me);
             host.connected = host.connected.with(peer);
-            host.unnoticed_losses = host.unnoticed_losses.without(peer);
-            host.suspended_for = host.suspended_for.without(peer);
+            host.undetected_lost_peers = host.undetected_lost_peers.without(peer);
+            host.io_suspended_for_peers = host.io_suspended_for_peers.without(peer);
             host.outdated_peers = host.outdated_peers.without(peer);
             if lacks[at] && host.disk == Disk::UpToDate {
                 host.disk = Disk::Behind;
@@ -52,7 +56,7 @@ impl<const N: usize> World<N> {
                 call.peer_reconnected = true;
             }
             if host.handler_call.is_some_and(|call| call.peer_reconnected)
-                && !is_broken(Broken::OldVerdict)
+                && !is_rule_broken(Broken::OldVerdict)
             {
                 host.abort_handler_call();
             }
@@ -67,10 +71,10 @@ impl<const N: usize> World<N> {
         let host = self.host_mut(me);
         host.up = false;
         (host.primary, host.serving) = (false, false);
-        host.unnoticed_losses = Nodes::NONE;
-        host.suspended_for = Nodes::NONE;
+        host.undetected_lost_peers = Nodes::NONE;
+        host.io_suspended_for_peers = Nodes::NONE;
         host.started_action = None;
-        host.has_new_loss = false;
+        host.lost_connection_since_poll = false;
         host.abort_handler_call();
         host.restart_agent(LONG_AGO);
     }
@@ -92,14 +96,14 @@ impl<const N: usize> World<N> {
             .filter(|&node| self.host(node).disk == Disk::UpToDate)
             .fold(0, |holders, node| holders | 1 << node.place());
         if holders != 0 && holders != Self::ALL_NODE_BITS {
-            self.write_locations |= 1 << holders;
+            self.write_holder_set_mask |= 1 << holders;
         }
     }
 
     pub(super) fn finish_resync(&mut self, me: Node, source: Node) {
         let mut written = 0;
-        for holders in
-            (0..Self::ALL_NODE_BITS).filter(|holders| self.write_locations & (1 << holders) != 0)
+        for holders in (0..Self::ALL_NODE_BITS)
+            .filter(|holders| self.write_holder_set_mask & (1 << holders) != 0)
         {
             let had = holders & (1 << source.place()) != 0;
             let new_holders = if had {
@@ -111,7 +115,7 @@ impl<const N: usize> World<N> {
                 written |= 1 << new_holders;
             }
         }
-        self.write_locations = written;
+        self.write_holder_set_mask = written;
         self.host_mut(me).disk = Disk::UpToDate;
     }
 
@@ -126,12 +130,12 @@ impl<const N: usize> World<N> {
 
     /// Disconnects `me` from a healthy `peer` by force, which outdates neither node. The peer sees
     /// a failed link, and may notice it late.
-    pub(super) fn false_alarm(&mut self, bounds: &Bounds, me: Node, peer: Node) {
+    pub(super) fn disconnect_on_false_alarm(&mut self, bounds: &Bounds, me: Node, peer: Node) {
         self.cut_link(bounds, me, peer);
         let agent = &mut self.host_mut(me).agent;
         if let Some(seen) = agent
             .last_record
-            .filter(|_| is_broken(Broken::AlarmIsEvidence))
+            .filter(|_| is_rule_broken(Broken::AlarmIsEvidence))
         {
             agent.proved_off(peer, seen.revision);
         }
@@ -141,20 +145,20 @@ impl<const N: usize> World<N> {
         self.disconnect(one, other);
         for (me, peer) in [(one, other), (other, one)] {
             let host = self.host_mut(me);
-            if bounds.connection_renews && host.primary {
-                host.unnoticed_losses = host.unnoticed_losses.with(peer);
+            if bounds.connection_renews_lease && host.primary {
+                host.undetected_lost_peers = host.undetected_lost_peers.with(peer);
             }
         }
     }
 
     /// Lets one second pass on every clock except that of `slow_node`.
-    pub(super) fn tick(&mut self, bounds: &Bounds, slow_node: Option<Node>) {
+    pub(super) fn advance_clocks(&mut self, bounds: &Bounds, slow_node: Option<Node>) {
         self.clock_may_lag &= slow_node.is_none();
         for host in &mut self.hosts {
-            if !is_broken(Broken::LossNoticedLate) {
-                host.unnoticed_losses = Nodes::NONE;
+            if !is_rule_broken(Broken::LossNoticedLate) {
+                host.undetected_lost_peers = Nodes::NONE;
             }
-            host.renewal_at -= TICK;
+            host.engine_confirmed_renewal_at -= TICK;
             if Some(host.agent.me) == slow_node {
                 continue;
             }
@@ -162,7 +166,7 @@ impl<const N: usize> World<N> {
             for time in [
                 &mut agent.confirmed_renewal_at,
                 &mut agent.implied_renewal_at,
-                &mut agent.takeover_wait_from,
+                &mut agent.takeover_wait_started_at,
                 &mut agent.last_peer_contact_at,
             ] {
                 *time -= TICK;
@@ -179,7 +183,7 @@ impl<const N: usize> World<N> {
             if self.host(me).primary
                 && !bounds.has_client_lease(me)
                 && self.host(me).agent.until() <= NOW
-                && !is_broken(Broken::NoWatchdog)
+                && !is_rule_broken(Broken::NoWatchdog)
             {
                 self.crash(me);
             }

@@ -22,14 +22,14 @@ impl<const N: usize> World<N> {
             world.normalize(bounds);
             found(event, world);
         };
-        let is_recovering = self.recovery_with_links.is_some();
+        let is_recovering = self.recovery_allows_reconnects.is_some();
         // No further fault happens until a failed disk is recorded. That window is a known limit of
         // rule 7, which `Broken::InTheWindow` demonstrates.
         let may_add_fault = !is_recovering
             && self.faults_left > 0
             && !(self.has_unrecorded_disk_failure()
-                && !is_broken(Broken::InTheWindow)
-                && !is_broken(Broken::OwnDiskNotRecorded));
+                && !is_rule_broken(Broken::InTheWindow)
+                && !is_rule_broken(Broken::OwnDiskNotRecorded));
         for at in 0..N {
             let (me, host, place) = (node(at), &self.hosts[at], at as u8);
             if let Some(mail) = host.abandoned_message {
@@ -44,16 +44,17 @@ impl<const N: usize> World<N> {
                 }
                 continue;
             }
-            self.agent_events(bounds, me, &mut emit);
-            self.handler_events(me, &mut emit);
+            self.emit_agent_events(bounds, me, &mut emit);
+            self.emit_fence_handler_events(me, &mut emit);
             for off in host
-                .suspended_for
+                .io_suspended_for_peers
                 .iter()
                 .filter(|peer| !self.host(*peer).up)
             {
-                if is_broken(Broken::OffIsOutdated) {
+                if is_rule_broken(Broken::OffIsOutdated) {
                     emit(("node resumes its writes", place, place), &mut |world| {
-                        world.host_mut(me).suspended_for = host.suspended_for.without(off);
+                        world.host_mut(me).io_suspended_for_peers =
+                            host.io_suspended_for_peers.without(off);
                     });
                 }
             }
@@ -69,21 +70,21 @@ impl<const N: usize> World<N> {
                     });
                 }
                 let behind = host.disk == Disk::UpToDate
-                    && self.lacks_write_of(me, peer)
-                    && !self.lacks_write_of(peer, me);
+                    && self.lacks_write_held_by(me, peer)
+                    && !self.lacks_write_held_by(peer, me);
                 if behind && !host.primary && self.host(peer).disk == Disk::UpToDate {
                     emit(("a resync begins", place, peer.place()), &mut |world| {
                         world.host_mut(me).disk = Disk::Behind
                     });
                 }
-                if bounds.false_alarms && !is_recovering && !host.primary {
+                if bounds.allows_false_heartbeat_alarms && !is_recovering && !host.primary {
                     emit(
                         ("a false alarm disconnects", place, peer.place()),
-                        &mut |world| world.false_alarm(bounds, me, peer),
+                        &mut |world| world.disconnect_on_false_alarm(bounds, me, peer),
                     );
                 }
                 if may_add_fault
-                    && bounds.clean_shutdowns
+                    && bounds.allows_clean_shutdowns
                     && !host.primary
                     && self.host(peer).primary
                 {
@@ -100,7 +101,7 @@ impl<const N: usize> World<N> {
                 }
             }
             for peer in (at + 1..N).map(node) {
-                let links = self.recovery_with_links != Some(false);
+                let links = self.recovery_allows_reconnects != Some(false);
                 if links && self.host(peer).up && !host.connected.contains(peer) {
                     let mut changed = self.clone();
                     if changed.connect(me, peer) {
@@ -123,7 +124,7 @@ impl<const N: usize> World<N> {
                         host.restart_agent(host.agent.renewed());
                     },
                 );
-                if bounds.spontaneous_demotions && host.primary {
+                if bounds.allows_spontaneous_demotions && host.primary {
                     emit(
                         ("node becomes Secondary by itself", place, place),
                         &mut |world| {
@@ -134,7 +135,7 @@ impl<const N: usize> World<N> {
                         },
                     );
                 }
-                if bounds.disks_fail && host.disk != Disk::Failed {
+                if bounds.allows_disk_failures && host.disk != Disk::Failed {
                     emit(("the disk of node fails", place, place), &mut |world| {
                         world.spend_faults(1);
                         world.host_mut(me).disk = Disk::Failed;
@@ -147,7 +148,7 @@ impl<const N: usize> World<N> {
                 .hosts
                 .iter()
                 .any(|host| host.up && host.agent.lease == Some(lease));
-            let fault = renewed && bounds.disks_fail;
+            let fault = renewed && bounds.allows_disk_failures;
             if !renewed || (!is_recovering && (!fault || may_add_fault)) {
                 emit(("the lease runs out", 0, 0), &mut |world| {
                     world.spend_faults(u8::from(fault));
@@ -157,12 +158,14 @@ impl<const N: usize> World<N> {
         }
         if bounds.bounded_clocks && !is_recovering {
             emit(("a second passes", 0, 0), &mut |world| {
-                world.tick(bounds, None)
+                world.advance_clocks(bounds, None)
             });
             for at in 0..N {
                 // Only a Primary's clock loses time, because a slow clock on a waiting node just
                 // lengthens its wait.
-                if self.hosts[at].primary && (self.clock_may_lag || is_broken(Broken::NoMargin)) {
+                if self.hosts[at].primary
+                    && (self.clock_may_lag || is_rule_broken(Broken::NoMargin))
+                {
                     let slow_node = node(at);
                     emit(
                         (
@@ -170,21 +173,21 @@ impl<const N: usize> World<N> {
                             at as u8,
                             at as u8,
                         ),
-                        &mut |world| world.tick(bounds, Some(slow_node)),
+                        &mut |world| world.advance_clocks(bounds, Some(slow_node)),
                     );
                 }
             }
         }
     }
 
-    pub(super) fn agent_events(
+    pub(super) fn emit_agent_events(
         &self,
         bounds: &Bounds,
         me: Node,
         emit: &mut impl FnMut(Event, &mut dyn FnMut(&mut Self)),
     ) {
         let (host, place) = (self.host(me), me.place());
-        let is_recovering = self.recovery_with_links.is_some();
+        let is_recovering = self.recovery_allows_reconnects.is_some();
         if let Some(Message::FromEngine(..)) = host.agent_message {
             emit(
                 ("node hears late that its lease was renewed", place, place),
@@ -219,14 +222,14 @@ impl<const N: usize> World<N> {
             if bounds.has_client_lease(me) && bounds.has_client_lease(peer) && !host.serving {
                 emit(
                     ("node reads the signs of life", place, place),
-                    &mut |world| world.read_silence(me, peer),
+                    &mut |world| world.report_peer_last_renewal(me, peer),
                 );
             }
         }
-        if bounds.delays {
+        if bounds.allows_agent_delays {
             emit(("node postpones its renewal", place, place), &mut |world| {
                 world.host_mut(me).agent.has_unused_response = true;
-                world.poll(bounds, me, true);
+                world.poll_agent(bounds, me, true);
             });
             emit(("node cannot read DRBD", place, place), &mut |world| {
                 let action = world
@@ -238,22 +241,22 @@ impl<const N: usize> World<N> {
         }
         if bounds.bounded_clocks {
             emit(("node looks", place, place), &mut |world| {
-                world.poll(bounds, me, true)
+                world.poll_agent(bounds, me, true)
             });
             emit(
                 ("node looks, and hears no answer", place, place),
-                &mut |world| world.poll(bounds, me, false),
+                &mut |world| world.poll_agent(bounds, me, false),
             );
             if host.agent.pending_request.is_none() {
                 emit(("node looks at the record", place, place), &mut |world| {
                     world.host_mut(me).agent.record_read_at = LONG_AGO;
-                    world.poll(bounds, me, true);
+                    world.poll_agent(bounds, me, true);
                 });
             }
         } else {
             if host.agent.pending_request.is_none() {
                 emit(("node looks", place, place), &mut |world| {
-                    world.poll(bounds, me, true)
+                    world.poll_agent(bounds, me, true)
                 });
                 emit(
                     ("node looks; it is time to ask again", place, place),
@@ -261,14 +264,14 @@ impl<const N: usize> World<N> {
                         let agent = &mut world.host_mut(me).agent;
                         (agent.record_read_at, agent.confirmed_renewal_at) =
                             (LONG_AGO, NOW - agent.config.renew);
-                        world.poll(bounds, me, true);
+                        world.poll_agent(bounds, me, true);
                     },
                 );
                 emit(
                     ("node looks; it is time to read again", place, place),
                     &mut |world| {
                         world.host_mut(me).agent.record_read_at = LONG_AGO;
-                        world.poll(bounds, me, true);
+                        world.poll_agent(bounds, me, true);
                     },
                 );
             } else if !is_recovering || host.agent_message.is_none() {
@@ -278,7 +281,7 @@ impl<const N: usize> World<N> {
                         if let Some(asked) = &mut world.host_mut(me).agent.pending_request {
                             asked.sent_at = LONG_AGO;
                         }
-                        world.poll(bounds, me, true);
+                        world.poll_agent(bounds, me, true);
                     },
                 );
             }
@@ -286,7 +289,7 @@ impl<const N: usize> World<N> {
                 emit(("the time of node is over", place, place), &mut |world| {
                     let agent = &mut world.host_mut(me).agent;
                     (agent.confirmed_renewal_at, agent.implied_renewal_at) = (LONG_AGO, LONG_AGO);
-                    world.poll(bounds, me, true);
+                    world.poll_agent(bounds, me, true);
                 });
             }
         }
@@ -297,7 +300,7 @@ impl<const N: usize> World<N> {
             .agent
             .last_record
             .is_some_and(|seen| seen.record.owner == me);
-        if bounds.switchovers && (host.primary || owns) && self.faults_left > 0 {
+        if bounds.allows_switchovers && (host.primary || owns) && self.faults_left > 0 {
             for to in host.connected.iter() {
                 emit(
                     ("somebody moves the service", place, to.place()),
@@ -309,8 +312,8 @@ impl<const N: usize> World<N> {
             }
         }
         let seen = host.agent.last_record;
-        if let Some(seen) =
-            seen.filter(|seen| bounds.fencing && self.faults_left > 0 && seen.record.owner != me)
+        if let Some(seen) = seen
+            .filter(|seen| bounds.allows_fencing && self.faults_left > 0 && seen.record.owner != me)
         {
             let owner = seen.record.owner;
             emit(
@@ -320,7 +323,7 @@ impl<const N: usize> World<N> {
                     world.crash(owner);
                     let host = world.host_mut(me);
                     host.agent.proved_off(owner, seen.revision);
-                    if is_broken(Broken::OldProof) {
+                    if is_rule_broken(Broken::OldProof) {
                         host.stale_fencing_evidence = host.stale_fencing_evidence.with(owner);
                     }
                 },
@@ -328,7 +331,7 @@ impl<const N: usize> World<N> {
         }
     }
 
-    pub(super) fn handler_events(
+    pub(super) fn emit_fence_handler_events(
         &self,
         me: Node,
         emit: &mut impl FnMut(Event, &mut dyn FnMut(&mut Self)),
@@ -357,22 +360,27 @@ impl<const N: usize> World<N> {
             }) => {
                 emit(("the handler hears", place, lost.place()), &mut |world| {
                     world.host_mut(me).agent.handled(&request, answer);
-                    world.continue_handler(
+                    world.continue_fence_handler(
                         me,
                         lost,
                         Ok((helper, helper.handle_response(&request, answer))),
                     );
                 });
             }
-            // DRBD calls the handler once for each lost peer. The model allows repeated calls,
-            // which is harder for safety, but none during recovery, which must not depend on them.
-            None if self.recovery_with_links.is_none() => {
-                for lost in host.suspended_for.but(host.unnoticed_losses).iter() {
+            // DRBD calls the fence-peer handler once for each lost peer. The model allows repeated
+            // calls, to check safety in more histories. It allows no call in the search for a
+            // recovery, because recovery must not depend on a repeated call.
+            None if self.recovery_allows_reconnects.is_none() => {
+                for lost in host
+                    .io_suspended_for_peers
+                    .but(host.undetected_lost_peers)
+                    .iter()
+                {
                     emit(
                         ("DRBD calls its handler", place, lost.place()),
                         &mut |world| {
                             let good = world.host(me).disk == Disk::UpToDate;
-                            world.continue_handler(
+                            world.continue_fence_handler(
                                 me,
                                 lost,
                                 Helper::new(me, lost, good).map_err(drop),
@@ -383,7 +391,7 @@ impl<const N: usize> World<N> {
             }
             None => {}
         }
-        if host.handler_call.is_some() && self.recovery_with_links.is_none() {
+        if host.handler_call.is_some() && self.recovery_allows_reconnects.is_none() {
             emit(("the handler gives up", place, place), &mut |world| {
                 world.host_mut(me).abort_handler_call()
             });

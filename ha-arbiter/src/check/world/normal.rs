@@ -3,8 +3,8 @@
 use super::*;
 
 impl<const N: usize> World<N> {
-    /// Removes differences that no rule can detect: the size of numbers, and
-    /// the age of old events.
+    /// Makes equivalent states equal: resets epochs and tickets, reduces revisions and leases to
+    /// "latest or not", and caps the age of timestamps.
     pub(super) fn normalize(&mut self, bounds: &Bounds) {
         let World { arbiter, hosts, .. } = self;
         let (latest_revision, lease) = (arbiter.revision, arbiter.lease);
@@ -12,7 +12,7 @@ impl<const N: usize> World<N> {
             |revision: &mut Revision| *revision = Revision(u64::from(*revision == latest_revision));
         let token = |token: &mut Lease| *token = Lease(u64::from(Some(*token) == lease));
         let record = |record: &mut Record| record.epoch = 0;
-        let exact = is_broken(Broken::AnyRevision) || is_broken(Broken::AnyTicket);
+        let exact = is_rule_broken(Broken::AnyRevision) || is_rule_broken(Broken::AnyTicket);
         let seen = |seen: &mut VersionedRecord| {
             revision(&mut seen.revision);
             record(&mut seen.record);
@@ -59,7 +59,7 @@ impl<const N: usize> World<N> {
                     | Request::Release(swap)
                     | Request::MarkOutdated(swap)
                     | Request::MarkCurrent(swap),
-                )) => swap.expect == Revision::NONE && !is_broken(Broken::AnyRevision),
+                )) => swap.expect == Revision::NONE && !is_rule_broken(Broken::AnyRevision),
                 Some(Message::ToEngine(_)) => true,
                 _ => false,
             };
@@ -86,34 +86,36 @@ impl<const N: usize> World<N> {
             {
                 seen.held = true;
             }
-            // Each poll sets these two values again, so they need not distinguish states.
+            // Each poll sets `leaves_network` and `outdated_peers` again, so they are reset here to
+            // keep them from distinguishing states.
             agent.set_leaves_network(false);
             agent.outdated_peers = Nodes::NONE;
             let lapsed = NOW - CLIENT_LEASE;
-            let is_relied_on = bounds.client_lease_nodes.count_ones() == 2;
+            let is_relied_on = bounds.client_lease_node_mask.count_ones() == 2;
             let clamp = |time: Duration, matters| if matters { time.max(lapsed) } else { lapsed };
-            host.renewal_at = clamp(host.renewal_at, is_relied_on);
+            host.engine_confirmed_renewal_at =
+                clamp(host.engine_confirmed_renewal_at, is_relied_on);
             agent.last_peer_contact_at =
                 clamp(agent.last_peer_contact_at, is_relied_on && !host.serving);
             agent.peer_silence.take_if(|_| host.serving);
             if let Some(silence) = &mut agent.peer_silence {
                 (silence.revision, silence.since) = (Revision::NONE, clamp(silence.since, true));
             }
-            agent.vacant_revision = None;
-            revision(&mut agent.fenced_revision);
+            agent.lease_expired_revision = None;
+            revision(&mut agent.fencing_evidence_revision);
             if agent.fenced_nodes == Nodes::NONE {
-                agent.fenced_revision = Revision::NONE;
+                agent.fencing_evidence_revision = Revision::NONE;
             }
-            // `Bounds::delays` sets `has_unused_response` at any time, so the state need not keep
-            // it.
+            // Reset the fields that postpone a renewal. With `Bounds::allows_agent_delays`, an
+            // event sets `has_unused_response` in any state, so no history is lost.
             (
                 agent.has_unused_response,
                 agent.last_response_at,
                 agent.renewal_postponed,
             ) = (false, LONG_AGO, false);
             agent.tickets_issued = 0;
-            agent.losses_at_last_poll = 0;
-            (agent.record_read_at, agent.vacant_since) = (NOW, LONG_AGO);
+            agent.connection_losses_at_last_poll = 0;
+            (agent.record_read_at, agent.lease_expired_since) = (NOW, LONG_AGO);
             if let Some(asked) = &mut agent.pending_request {
                 asked.ticket = Ticket(0);
                 request(&mut asked.request);
@@ -125,20 +127,20 @@ impl<const N: usize> World<N> {
                 (
                     agent.confirmed_renewal_at,
                     agent.implied_renewal_at,
-                    agent.takeover_wait_from,
+                    agent.takeover_wait_started_at,
                 ) = (NOW, NOW, LONG_AGO);
                 (agent.saw_primary_peer, agent.possibly_current_peers) = (false, Nodes::NONE);
-                host.has_new_loss = false;
+                host.lost_connection_since_poll = false;
                 continue;
             }
-            if !bounds.connection_renews {
+            if !bounds.connection_renews_lease {
                 agent.possibly_current_peers = Nodes::NONE;
             }
             let one_lease_ago = NOW - agent.config.lease;
             for time in [
                 &mut agent.confirmed_renewal_at,
                 &mut agent.implied_renewal_at,
-                &mut agent.takeover_wait_from,
+                &mut agent.takeover_wait_started_at,
             ] {
                 *time = (*time).max(one_lease_ago);
             }
@@ -147,7 +149,7 @@ impl<const N: usize> World<N> {
                     (one_lease_ago, one_lease_ago);
             }
             if host.serving {
-                agent.takeover_wait_from = one_lease_ago;
+                agent.takeover_wait_started_at = one_lease_ago;
             }
             if agent.implied_renewal_at > agent.confirmed_renewal_at {
                 agent.confirmed_renewal_at = one_lease_ago;

@@ -201,7 +201,8 @@ impl TxnResponse {
         let changed = changed.kvs.into_iter().map(|found| {
             let key = STANDARD.decode(found.key).ok()?;
             let value = STANDARD.decode(found.value).ok()?;
-            // A foreign binary key or value must not fail the read for every resource.
+            // Decode lossily: a key or value that another program wrote may not be UTF-8, and must
+            // not fail the read that all resources share.
             let entry = Entry {
                 value: String::from_utf8_lossy(&value).into(),
                 revision: found.mod_revision.0,
@@ -219,7 +220,7 @@ impl TxnResponse {
         }))
     }
 
-    pub(super) fn into_written(self, changes: usize) -> Option<Response> {
+    pub(super) fn into_write_response(self, changes: usize) -> Option<Response> {
         let header = self.header();
         let guards_held = self
             .responses

@@ -11,7 +11,10 @@ impl<T> Session<T> {
         if self.lease_lane.in_flight.is_some() {
             return None;
         }
-        if self.lease_lane.take_due(self.now, self.config.renew) {
+        if self
+            .lease_lane
+            .take_due_periodic_call(self.now, self.config.renew)
+        {
             let command = self
                 .lease
                 .map_or(Command::Grant(self.config.lease), Command::KeepAlive);
@@ -29,22 +32,23 @@ impl<T> Session<T> {
             })
     }
 
-    pub(super) fn handle_lease(&mut self, purpose: LeaseCall, result: Result<Response>) {
+    pub(super) fn handle_lease_response(&mut self, purpose: LeaseCall, result: Result<Response>) {
         if let LeaseCall::ForNode = purpose {
             let error = result.as_ref().err();
             self.lease_refusal = error.filter(|e| e.kind() == ErrorKind::Full).cloned();
         }
         match (purpose, result) {
             (LeaseCall::ForNode, Ok(Response::Granted(id, length))) => {
-                (self.lease, self.lease_in_doubt) = (Some(id), false);
-                self.longer_lease = (length > self.config.lease).then_some(length);
+                (self.lease, self.lease_may_have_expired) = (Some(id), false);
+                self.overlong_granted_lease = (length > self.config.lease).then_some(length);
                 self.write_lane.due_at = Duration::ZERO;
             }
             (LeaseCall::ForNode, Ok(Response::KeptAlive)) => {
-                self.lease_in_doubt = false;
-                // Skipping a keep-alive that is already due leaves a gap in which the leases of
-                // notes can be granted, even if every keep-alive is slow.
-                self.lease_lane.take_due(self.now, self.config.renew);
+                self.lease_may_have_expired = false;
+                // If the next keep-alive is already due, skip it. Otherwise slow keep-alives would
+                // occupy the lease lane all the time, and no lease for a note could be requested.
+                self.lease_lane
+                    .take_due_periodic_call(self.now, self.config.renew);
             }
             (LeaseCall::ForNode, Ok(Response::NoSuchLease)) if self.lease.is_some() => {
                 self.lease = None;

@@ -44,7 +44,7 @@ impl Mirror {
         self.incremental_reads_left = 0;
     }
 
-    pub(super) fn is_newer_than(&self, header: Header) -> bool {
+    pub(super) fn has_seen_newer_revision_than(&self, header: Header) -> bool {
         header.cluster == self.header.cluster && header.revision < self.header.revision
     }
 

@@ -24,7 +24,9 @@ impl<T> Session<T> {
         if self.read_lane.in_flight.is_some() {
             return None;
         }
-        let mut wanted = self.read_lane.take_due(self.now, self.config.renew);
+        let mut wanted = self
+            .read_lane
+            .take_due_periodic_call(self.now, self.config.renew);
         for pending in self.pending.iter_mut().filter(|pending| pending.is_read()) {
             (pending.position_in_call, wanted) = (Some(0), true);
         }
@@ -36,29 +38,30 @@ impl<T> Session<T> {
         let renews = (self.pending.iter())
             .any(|pending| matches!(pending.task, Task::Request(Request::Renew(_))));
         for resource in self.resources.values_mut() {
-            resource.known_before_read = resource.known;
+            resource.known_cluster_before_read = resource.known_cluster;
             resource.was_read_since_added = true;
         }
         Some(Read {
             after_revision: self.mirror.begin_read(),
-            barrier: self.last_read_was_older || renews,
+            barrier: self.last_read_had_older_revision || renews,
         })
     }
 
-    pub(super) fn handle_read(&mut self, read: Read, result: Result<Response>) {
+    pub(super) fn handle_read_response(&mut self, read: Read, result: Result<Response>) {
         let Ok(Response::Read(listing)) = result else {
-            self.reachable_span = None;
+            self.successful_reads_span = None;
             self.mirror.require_full_read();
-            self.fail_pending(&call_error(result), |pending| {
+            self.fail_pending_tasks(&call_error(result), |pending| {
                 pending.is_read() && pending.position_in_call.is_some()
             });
             return;
         };
         let revision = listing.header.revision;
         if self.apply_read(read, listing) {
-            self.reachable_span = Some((self.reachable_since().unwrap_or(self.now), self.now));
+            self.successful_reads_span =
+                Some((self.reachable_since().unwrap_or(self.now), self.now));
             self.answer_reads();
-            self.plan_upkeep(revision);
+            self.plan_upkeep_writes(revision);
         } else {
             self.mirror.require_full_read();
             self.read_lane.due_at = Duration::ZERO;
@@ -68,21 +71,22 @@ impl<T> Session<T> {
     /// Updates the mirror and the resources. Returns `false` if the read must be repeated in full.
     fn apply_read(&mut self, read: Read, listing: Listing) -> bool {
         let header = listing.header;
-        // Only a read through the log tells a restored etcd from a stale read, which is possible
-        // before 3.4.42, 3.5.28 and 3.6.9.
-        self.last_read_was_older = !read.barrier
-            && (self.mirror.is_newer_than(header)
+        // A read with an older revision than seen before is repeated through etcd's Raft log. Only
+        // that shows whether etcd was restored from a backup or the read was merely stale, as is
+        // possible before etcd 3.4.42, 3.5.28 and 3.6.9.
+        self.last_read_had_older_revision = !read.barrier
+            && (self.mirror.has_seen_newer_revision_than(header)
                 || self
                     .resources
                     .values()
-                    .any(|resource| resource.is_newer_than(header)));
+                    .any(|resource| resource.has_seen_newer_revision_than(header)));
         let mark_dirty = |key: &str| {
             let name = key.split_once('/').map_or(key, |(name, _)| name);
             if let Some(resource) = self.resources.get_mut(name) {
-                resource.needs_parsing = true;
+                resource.has_unparsed_changes = true;
             }
         };
-        if self.last_read_was_older
+        if self.last_read_had_older_revision
             || !self
                 .mirror
                 .update(self.now, listing, read.after_revision == 0, mark_dirty)
@@ -110,8 +114,8 @@ impl<T> Session<T> {
                 continue;
             }
             let result = match (&pending.task, &resource.record) {
-                // Only an unfit etcd fails every kind of task. A record that merely cannot be
-                // parsed can still be forgotten.
+                // An `Unfit` error, such as a restore from a backup, fails every task. Other errors
+                // do not, so that `forget` can delete a record that cannot be parsed.
                 (_, Err(error)) if error.kind() == ErrorKind::Unfit => Err(error.clone()),
                 (Task::ReadToForget, _) => match self.mirror.get(&resource.key(RECORD_KEY)) {
                     Some(record) => {
@@ -141,7 +145,7 @@ impl<T> Session<T> {
     /// Plans the writes that the read at `revision` shows to be necessary: it deletes unrenewed
     /// owner keys and the keys of removed resources, announces a restore, rewrites missing notes,
     /// and takes or releases the fence lock.
-    fn plan_upkeep(&mut self, revision: u64) {
+    fn plan_upkeep_writes(&mut self, revision: u64) {
         self.upkeep_changes.clear();
         let is_ours = |entry: &Entry| entry.lease.is_some() && entry.lease == self.lease;
         let delete =
@@ -152,19 +156,19 @@ impl<T> Session<T> {
         for resource in self.resources.values() {
             if let Some(owner) = &resource.owner_entry
                 && is_ours(owner)
-                && self.now >= resource.claimed_until
+                && self.now >= resource.owner_key_expires_at
             {
                 self.upkeep_changes
                     .push(delete(resource.key(OWNER_KEY), owner));
             }
-            if resource.is_restored() && !resource.restore_announced {
+            if resource.is_etcd_restored_from_backup() && !resource.is_restore_marker_written {
                 self.upkeep_changes
                     .push(put_name(resource.key(RESTORED_KEY), None));
             }
-            if !resource.is_usable() || revision < self.notes_written_revision {
+            if !resource.was_read_successfully() || revision < self.notes_written_revision {
                 continue;
             }
-            for (key, text) in &resource.own_notes {
+            for (key, text) in &resource.notes_on_node_lease {
                 if !self
                     .mirror
                     .get(key)
@@ -175,8 +179,8 @@ impl<T> Session<T> {
                 }
             }
         }
-        // Only the read that was in flight during a write of notes can be older than that write, so
-        // later reads need no comparison.
+        // Reset the revision of the last write of notes. Only this read can have been sent before
+        // that write ended, so every later read shows the notes.
         self.notes_written_revision = 0;
         for (key, entry) in self
             .removed_resources
@@ -194,9 +198,10 @@ impl<T> Session<T> {
             }
             Some(lock)
                 if is_ours(lock)
-                    && (!self.wants_fence_lock || lock.revision == self.released_fence_lock) =>
+                    && (!self.wants_fence_lock
+                        || lock.revision == self.released_fence_lock_revision) =>
             {
-                self.released_fence_lock = lock.revision;
+                self.released_fence_lock_revision = lock.revision;
                 self.upkeep_changes
                     .push(delete(FENCE_LOCK_KEY.into(), lock));
             }

@@ -31,28 +31,29 @@ pub(super) struct Resource {
     pub(super) members: Members,
     /// The etcd cluster's identity and the newest revisions seen, which reveal another cluster or a
     /// restore.
-    pub(super) known: Option<Known>,
-    /// The value of `known` when the read in flight was sent. A write may overtake that read.
-    pub(super) known_before_read: Option<Known>,
+    pub(super) known_cluster: Option<Known>,
+    /// The value of `known_cluster` when the read in flight was sent. The read is compared with
+    /// this copy, because a write that finishes first advances `known_cluster`.
+    pub(super) known_cluster_before_read: Option<Known>,
     /// A read was sent since the resource was added.
     pub(super) was_read_since_added: bool,
     /// Whether the owner's key exists, by the last read or write.
     pub(super) owner_key_exists: bool,
     /// The time from which the session deletes the owner's key. Each acquisition or renewal that is
     /// requested moves it on by one lease.
-    pub(super) claimed_until: Duration,
+    pub(super) owner_key_expires_at: Duration,
     /// The notes to keep on the node's lease, by key.
-    pub(super) own_notes: BTreeMap<Arc<str>, Arc<str>>,
+    pub(super) notes_on_node_lease: BTreeMap<Arc<str>, Arc<str>>,
     /// A key has changed since the fields below were derived from the mirror.
-    pub(super) needs_parsing: bool,
+    pub(super) has_unparsed_changes: bool,
     pub(super) record: Result<Option<VersionedRecord>>,
-    /// The revision of the record, or of the note that has replaced it.
+    /// The revision of the record, or of the note `FORGOTTEN` if the record was forgotten.
     record_revision: Option<u64>,
     pub(super) owner_entry: Option<Entry>,
     pub(super) notes: BTreeMap<String, Note>,
     pub(super) notes_version: u64,
     /// Whether the other nodes have been told that etcd was restored.
-    pub(super) restore_announced: bool,
+    pub(super) is_restore_marker_written: bool,
 }
 
 impl Resource {
@@ -65,29 +66,29 @@ impl Resource {
         match before {
             Some(before) => Resource {
                 members,
-                known,
-                known_before_read: None,
+                known_cluster: known,
+                known_cluster_before_read: None,
                 was_read_since_added: false,
-                needs_parsing: true,
-                restore_announced: false,
+                has_unparsed_changes: true,
+                is_restore_marker_written: false,
                 ..before
             },
             None => Resource {
                 name: name.into(),
                 members,
-                known,
-                known_before_read: None,
+                known_cluster: known,
+                known_cluster_before_read: None,
                 was_read_since_added: false,
                 owner_key_exists: false,
-                claimed_until: Duration::ZERO,
-                own_notes: BTreeMap::new(),
-                needs_parsing: true,
+                owner_key_expires_at: Duration::ZERO,
+                notes_on_node_lease: BTreeMap::new(),
+                has_unparsed_changes: true,
                 record: Ok(None),
                 record_revision: None,
                 owner_entry: None,
                 notes: BTreeMap::new(),
                 notes_version: 0,
-                restore_announced: false,
+                is_restore_marker_written: false,
             },
         }
     }
@@ -96,19 +97,19 @@ impl Resource {
         [&self.name, "/", name].concat().into()
     }
 
-    pub(super) fn is_restored(&self) -> bool {
-        self.known.is_some_and(|known| known.restored)
+    pub(super) fn is_etcd_restored_from_backup(&self) -> bool {
+        self.known_cluster.is_some_and(|known| known.restored)
     }
 
     /// Whether the resource's keys have been read, and the last read gave no error.
-    pub(super) fn is_usable(&self) -> bool {
+    pub(super) fn was_read_successfully(&self) -> bool {
         self.notes_version > 0 && self.record.is_ok()
     }
 
-    /// Whether the revision that was known when the read was sent is newer than the read's
-    /// `header`.
-    pub(super) fn is_newer_than(&self, header: Header) -> bool {
-        self.known_before_read.is_some_and(|known| {
+    /// Whether a read's `header` has an older revision than this resource had seen when the read
+    /// was sent. The read is then stale, or etcd was restored from a backup.
+    pub(super) fn has_seen_newer_revision_than(&self, header: Header) -> bool {
+        self.known_cluster_before_read.is_some_and(|known| {
             !known.restored && known.cluster == header.cluster && header.revision < known.revision
         })
     }
@@ -116,22 +117,25 @@ impl Resource {
     /// Updates the resource from a read that is known not to be stale.
     pub(super) fn update(&mut self, header: Header, mirror: &Mirror, config: &SessionConfig) {
         let is_foreign = self
-            .known
+            .known_cluster
             .is_some_and(|known| known.cluster != header.cluster);
-        if !is_foreign && std::mem::take(&mut self.needs_parsing) {
+        if !is_foreign && std::mem::take(&mut self.has_unparsed_changes) {
             self.record = self.parse_keys(mirror, config);
         }
         let record = self.record_revision;
-        let newest = self.known_before_read.map_or(0, |known| known.record);
-        let restored = self.is_newer_than(header) || record.is_some_and(|record| record < newest);
-        if let Err(error) = self.merge_known(header, record.unwrap_or(0), restored) {
-            (self.record, self.needs_parsing) = (Err(error), true);
+        let newest = self
+            .known_cluster_before_read
+            .map_or(0, |known| known.record);
+        let restored = self.has_seen_newer_revision_than(header)
+            || record.is_some_and(|record| record < newest);
+        if let Err(error) = self.merge_known_cluster(header, record.unwrap_or(0), restored) {
+            (self.record, self.has_unparsed_changes) = (Err(error), true);
         }
     }
 
-    /// Merges a response's revisions into `known`. Fails if the response comes from another etcd
-    /// cluster, or if this cluster was restored.
-    pub(super) fn merge_known(
+    /// Merges a response's revisions into `known_cluster`. Fails if the response comes from another
+    /// etcd cluster, or if this cluster was restored from a backup.
+    pub(super) fn merge_known_cluster(
         &mut self,
         header: Header,
         record: u64,
@@ -144,7 +148,9 @@ impl Resource {
             record,
             restored,
         };
-        let known = *self.known.insert(self.known.unwrap_or(found).and(found));
+        let known = *self
+            .known_cluster
+            .insert(self.known_cluster.unwrap_or(found).and(found));
         if known.cluster != cluster {
             return Err(http::other_cluster_error("etcd", cluster, known.cluster));
         }
@@ -168,7 +174,7 @@ impl Resource {
                 RECORD_KEY => record = Some(entry),
                 OWNER_KEY => self.owner_entry = Some(entry.clone()),
                 RESTORED_KEY => {
-                    self.restore_announced = true;
+                    self.is_restore_marker_written = true;
                     verdict = Err(http::restored_error());
                 }
                 other => notes.extend(other.strip_prefix(NOTES_PREFIX).map(|name| {
@@ -180,7 +186,7 @@ impl Resource {
                 })),
             }
             let machine = config.machine.as_deref();
-            verdict = verdict.and(suitability::check_writer(
+            verdict = verdict.and(suitability::reject_duplicate_node_name(
                 &entry.value,
                 &self.name,
                 &config.node,

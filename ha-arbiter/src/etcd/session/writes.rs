@@ -38,7 +38,7 @@ impl Batch {
 
     /// Adds `change` and returns its position, or `None` if it has to wait for the next batch.
     fn add(&mut self, change: Change) -> Option<usize> {
-        if self.is_full() || self.0.iter().any(|other| other.overlaps(&change)) {
+        if self.is_full() || self.0.iter().any(|other| other.writes_same_key_as(&change)) {
             return None;
         }
         self.0.push(change);
@@ -47,21 +47,24 @@ impl Batch {
 }
 
 impl<T> Session<T> {
-    pub(super) fn next_write(&mut self) -> Option<Vec<Change>> {
+    pub(super) fn next_write_batch(&mut self) -> Option<Vec<Change>> {
         if self.write_lane.in_flight.is_some() {
             return None;
         }
-        let lease = self.lease.filter(|_| !self.lease_in_doubt);
+        let lease = self.lease.filter(|_| !self.lease_may_have_expired);
         let mut batch = Batch::default();
-        let is_due = self.write_lane.take_due(self.now, self.config.renew);
-        if let Some(lease) = lease.filter(|_| is_due || self.shows_renewals) {
-            batch.add(Change::unguarded(self.sign_of_life(lease)));
+        let is_due = self
+            .write_lane
+            .take_due_periodic_call(self.now, self.config.renew);
+        if let Some(lease) = lease.filter(|_| is_due || self.renewals_write_alive_key) {
+            batch.add(Change::unguarded(self.put_alive_key_operation(lease)));
         }
-        // A sign of life that is not due only accompanies other changes, and causes no write alone.
+        // So far the batch holds at most the write of this node's alive key. Unless that write is
+        // due, the batch is sent only if other changes join it.
         let skippable_changes = if is_due { 0 } else { batch.0.len() };
         self.add_requests(&mut batch, lease);
         if !self.write_lane.last_call_failed {
-            self.read_after_write |= !self.upkeep_changes.is_empty();
+            self.needs_read_after_write |= !self.upkeep_changes.is_empty();
             self.upkeep_changes
                 .retain(|change| batch.add(change.clone()).is_none());
             self.add_notes(&mut batch, lease);
@@ -107,7 +110,7 @@ impl<T> Session<T> {
         }
     }
 
-    pub(super) fn handle_write(&mut self, result: Result<Response>) {
+    pub(super) fn handle_write_response(&mut self, result: Result<Response>) {
         if let Ok(Response::Written(header, guards_held)) = result {
             self.answer_writes(header, &guards_held);
             return;
@@ -117,14 +120,15 @@ impl<T> Session<T> {
             (note.is_in_flight, note.lease) = (false, None);
         }
         if let Ok(Response::NoSuchLease) = result {
-            // Nothing was written, so the requests are sent again.
-            self.lease_in_doubt = true;
+            // etcd wrote nothing, because a lease had expired. Check the node's lease at once, and
+            // leave the requests pending so that they are sent again.
+            self.lease_may_have_expired = true;
             self.lease_lane.due_at = Duration::ZERO;
             for pending in self.pending.iter_mut().filter(|pending| !pending.is_read()) {
                 pending.position_in_call = None;
             }
         } else {
-            self.fail_pending(&call_error(result), |pending| {
+            self.fail_pending_tasks(&call_error(result), |pending| {
                 !pending.is_read() && pending.position_in_call.is_some()
             });
         }
@@ -139,7 +143,7 @@ impl<T> Session<T> {
         if conflict {
             self.mirror.require_full_read();
         }
-        if std::mem::take(&mut self.read_after_write) && !conflict {
+        if std::mem::take(&mut self.needs_read_after_write) && !conflict {
             self.read_lane.due_at = Duration::ZERO;
         }
         for pending in self.pending.extract_if(.., |pending| {
@@ -173,7 +177,7 @@ fn change_for_task(
     lease: Option<LeaseId>,
     config: &SessionConfig,
 ) -> Result<Option<Change>> {
-    if resource.is_restored() {
+    if resource.is_etcd_restored_from_backup() {
         return Err(http::restored_error());
     }
     let forgotten = [NOTES_PREFIX, FORGOTTEN].concat();
@@ -234,13 +238,13 @@ fn answer_for_task(task: &Task, resource: &mut Resource, header: Header) -> Resu
         }
         _ => {
             return resource
-                .merge_known(header, 0, false)
+                .merge_known_cluster(header, 0, false)
                 .map(|()| Answer::Seen(None));
         }
     };
     if let Answer::Acquired(seen, _) | Answer::Seen(Some(seen)) = answer {
         resource.owner_key_exists = seen.held;
     }
-    resource.merge_known(header, header.revision, false)?;
+    resource.merge_known_cluster(header, header.revision, false)?;
     Ok(answer)
 }
