@@ -238,7 +238,7 @@ const REQUESTS: &[Row] = &[
 const WAITS: &[Row] = &[
     ("watch.rs next_update", |c| c.updates(Style::Blocking)),
     // Its caller sets the timeout, which expires only if polling returns.
-    ("stream.rs next_update", |c| c.updates(Style::Async)),
+    ("stream.rs recv", |c| c.updates(Style::Async)),
     ("wait.rs wait_for", |c| c.wait_for(Style::Blocking)),
     ("stream.rs wait_for", |c| c.wait_for(Style::Async)),
     ("wait.rs wait_connect", |c| {
@@ -329,6 +329,8 @@ fn every_function_with_a_timeout_is_covered_by_the_timeout_test() {
     // Their durations are no timeouts.
     found.remove("decide.rs since");
     found.remove("watch.rs set_patience");
+    // It is deprecated, and only calls `recv`.
+    found.remove("stream.rs next_update");
     let listed = REQUESTS.iter().chain(WAITS).map(|row| row.0.to_owned());
     assert_eq!(found, listed.collect());
 }
