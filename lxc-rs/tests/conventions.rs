@@ -138,6 +138,7 @@ fn states_and_events_round_trip() {
         "memory": {"used_bytes": 1, "limit_bytes": null, "kernel_bytes": 2, "swap_bytes": 3},
         "cpu": {"total": second, "user": second, "system": second},
         "io": {"read_bytes": 1, "written_bytes": 2, "reads": 3, "writes": 4},
+        "io_by_device": {"drbd0": {"read_bytes": 1, "written_bytes": 2, "reads": 3, "writes": 4}},
         "network": {"lo": {"rx_bytes": 1, "rx_packets": 2, "tx_bytes": 3, "tx_packets": 4}},
     }));
 }
