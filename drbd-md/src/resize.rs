@@ -244,7 +244,7 @@ mod tests {
 
     /// The same value as `create` returns.
     #[test]
-    fn internal_usable_equals_the_data_size_that_create_leaves() {
+    fn usable_size_with_internal_metadata_equals_what_create_leaves_for_data() {
         for (size, peers) in [
             (1 << 20, 1),
             (160 << 20, 1),

@@ -152,7 +152,7 @@ impl Etcd {
             (key(RECORD_KEY), key(OWNER_KEY), options.single_witness);
         let machine = options.machine_id.clone();
         let mut http = Http::new(options)?;
-        http.restore_marker_request =
+        http.request_to_report_restore =
             Some(json!({"key": key(RESTORED_KEY), "value": encode_base64(me)}));
         http.barrier_operation = Some(json!({"requestDeleteRange": {"key": key(BARRIER_KEY)}}));
         let voters = http.count_voters()?;

@@ -225,7 +225,8 @@ impl Agent {
         }
     }
 
-    /// When [`WaitReason::Grace`] ends if nothing changes: the time of the next poll.
+    /// When the wait before a takeover ([`WaitReason::Grace`]) ends if nothing changes. The caller
+    /// should poll again then.
     #[must_use]
     pub fn grace_ends(&self, config: &Config, seen: &Observation) -> Option<Duration> {
         Some(self.could_take_over_since? + config.grace + config.turn * seen.preferred)

@@ -109,7 +109,8 @@ impl VersionedRecord {
     }
 
     /// Rule 2: makes `me` the owner. The other nodes stay current until `me` is about to write, so
-    /// they can still take over if `me` fails first. `in_sync` is the exception of rule 9.
+    /// they can still take over if `me` fails first. With `in_sync`, `me` need not be recorded as
+    /// current, because it is in sync with a node that is (rule 9).
     pub(crate) fn swap_to_take_over(
         &self,
         me: Node,

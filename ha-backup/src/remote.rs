@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn remote_command_for_stream_files_drops_the_trailing_program() {
+    fn ssh_command_without_its_remote_program_keeps_the_host_and_options() {
         for (given, used) in [
             ("ssh nas", "ssh nas"),
             ("ssh -p 22 backup", "ssh -p 22 backup"),

@@ -672,7 +672,7 @@ fn containers_that_are_off_the_network_are_critical() {
 }
 
 #[test]
-fn the_end_of_a_warning_is_reported_at_once_even_after_a_recent_end() {
+fn end_of_a_warning_is_notified_at_once_even_if_another_has_just_ended() {
     let (well, alone, apart) = (state("well"), state("serves-alone"), state("owner-lost"));
     let all = reported(&[
         (&well, 70),

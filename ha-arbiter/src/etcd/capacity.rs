@@ -21,7 +21,7 @@ struct Alarm {
 #[derive(Debug, Deserialize, PartialEq, Eq)]
 pub(super) struct DatabaseSize {
     #[serde(rename = "dbSize")]
-    bytes: String,
+    size_in_bytes: String,
 }
 
 impl Alarms {

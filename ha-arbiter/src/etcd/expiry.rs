@@ -41,12 +41,12 @@ fn expiry_times(pem: &[u8]) -> impl Iterator<Item = Timestamp> {
 }
 
 /// Warns unless each certificate of the client's chain, and at least one of the CAs, stays valid
-/// for `notice`.
+/// for `warning_period`.
 pub(super) fn warning(
     ca: Option<&[u8]>,
     client: Option<&[u8]>,
     now: Timestamp,
-    notice: SignedDuration,
+    warning_period: SignedDuration,
 ) -> Option<String> {
     let ca = ca
         .and_then(|pem| expiry_times(pem).max())
@@ -56,7 +56,7 @@ pub(super) fn warning(
         .map(|end| (end, "client"));
     let (end, whose) = ca.into_iter().chain(client).min()?;
     let verb = if end < now { "expired" } else { "expires" };
-    (now.duration_until(end) < notice).then(|| {
+    (now.duration_until(end) < warning_period).then(|| {
         format!(
             "the {whose} certificate for etcd {verb} on {}; `failover enable automatic` renews those that it has issued",
             end.strftime("%F")

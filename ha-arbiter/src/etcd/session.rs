@@ -177,7 +177,7 @@ struct OutgoingNote {
     lifetime: Lifetime,
     /// When a poll first saw this note. [`Lifetime::For`] limits the retries from this time on.
     first_polled_at: Option<Duration>,
-    /// The lease for [`Lifetime::For`].
+    /// The etcd lease that deletes this note when its time is over, if the note expires.
     lease: Option<LeaseId>,
     is_in_flight: bool,
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Node;
 use super::step::{Performed, error};
 use crate::base::error::{Error, ErrorKind, Result};
-use crate::state::guards::Evidence;
+use crate::state::guards::GuardEvent;
 use crate::state::ledger::{Backing, read_json, write_json};
 
 const FILE: &str = "wiped.json";
@@ -114,7 +114,7 @@ impl Node {
         self.note_outdated(Some(
             "this node's ledger, since `failover replace-disk` gave its disk up",
         ))?;
-        self.update_guards(Evidence::Replaced)
+        self.update_guards(GuardEvent::Replaced)
             .and_then(|()| self.record(|ledger| _ = ledger.backing.remove(&volume)))
             .map(drop)
             .map_err(|failure| Error::new(ErrorKind::State, failure.message))

@@ -13,7 +13,7 @@ use crate::base::files::write_json;
 use crate::base::runtime;
 use crate::model::facts::{PeerFacts, Replication};
 use crate::state::damage::{self, Damage, DamageReason};
-use crate::state::guards::{Evidence, GuardFiles};
+use crate::state::guards::{GuardEvent, GuardFiles};
 use crate::state::lock::Lock;
 use crate::state::verify;
 
@@ -54,11 +54,11 @@ pub fn on_event(
     let files = || GuardFiles::find_by_drbd_name(object).map(|it| GuardFiles { peer, ..it });
     let evidence = match event {
         "before-resync-source" if files()?.has_split_brain_with_other_peer() => {
-            Evidence::BecomesSourceOfThird
+            GuardEvent::BecomesSourceOfThird
         }
-        "before-resync-source" => Evidence::BecomesSource,
-        "before-resync-target" => Evidence::BecomesTarget,
-        "split-brain" => Evidence::SplitBrain,
+        "before-resync-source" => GuardEvent::BecomesSource,
+        "before-resync-target" => GuardEvent::BecomesTarget,
+        "split-brain" => GuardEvent::SplitBrain,
         _ => return None,
     };
     let files = files()?;
@@ -69,7 +69,7 @@ pub fn on_event(
     if !transition.refuses_resync {
         return None;
     }
-    if evidence == Evidence::BecomesTarget {
+    if evidence == GuardEvent::BecomesTarget {
         return Some(Veto::Ahead);
     }
     // This only notes the veto for the `fence-peer` call that follows.
@@ -121,7 +121,7 @@ impl Node {
             .is_ok_and(|at| at >= since)
     }
 
-    pub(crate) fn update_guards(&self, evidence: Evidence) -> Performed<()> {
+    pub(crate) fn update_guards(&self, evidence: GuardEvent) -> Performed<()> {
         self.stored(|files| files.apply(evidence).1)
     }
 
@@ -133,9 +133,9 @@ impl Node {
     /// Records that this replica is ahead, if DRBD's metadata shows that.
     pub(super) fn record_lead(&self) -> Performed<()> {
         self.protect_lead(|| {
-            self.update_guards(Evidence::UnreplicatedWrites)?;
+            self.update_guards(GuardEvent::UnreplicatedWrites)?;
             if self.split_brain_reports().iter().any(|it| it.exists()) {
-                self.update_guards(Evidence::SplitBrain)?;
+                self.update_guards(GuardEvent::SplitBrain)?;
             }
             Ok(())
         })
@@ -156,7 +156,7 @@ impl Node {
         let now = self.observed()?;
         let is_source = |(_, peer): (&str, &PeerFacts)| peer.runs(Replication::SyncSource);
         if now.has_all_writes() || now.copies().any(is_source) {
-            self.update_guards(Evidence::InSync)?;
+            self.update_guards(GuardEvent::InSync)?;
         }
         Ok(())
     }
@@ -199,7 +199,7 @@ impl Node {
         lock: impl FnOnce() -> crate::Result<Option<Arc<Lock>>>,
     ) -> crate::Result<()> {
         let has_refused = self.has_refused_as_source(UNIX_EPOCH);
-        self.update_guards(Evidence::DamageRefuted)
+        self.update_guards(GuardEvent::DamageRefuted)
             .map_err(state_error)?;
         if has_refused && let Some(_lock) = lock()? {
             self.connect(self.resource.deadlines.drbd)

@@ -11,7 +11,7 @@ use crate::exec::world::{Failure, World};
 use crate::model::facts::{Disk, Facts};
 use crate::model::ownership;
 use crate::placement::{self, Local};
-use crate::state::guards::Evidence;
+use crate::state::guards::GuardEvent;
 use crate::state::ledger::OwnerRecord;
 use crate::state::ledger::{Ledger, StateDir, read_json, write_json};
 use crate::state::resync_markers;
@@ -53,7 +53,7 @@ impl Node {
         }
         if drbd.has_all_writes() {
             // A record that stays can only refuse a resync, which `status` then shows.
-            let _ = self.update_guards(Evidence::InSync);
+            let _ = self.update_guards(GuardEvent::InSync);
         }
         let mut ledger = self.state.ledger()?;
         let before = ledger.clone();

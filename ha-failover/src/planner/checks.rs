@@ -135,8 +135,8 @@ impl Planner<'_> {
             let matters = match (request, unseen.kind) {
                 (Request::Stop | Request::StopFailingWrites { .. } | Request::Down, _) => false,
                 (_, UnseenKind::OwnerRecord) if unseen.damaged => false,
-                // A release is refused only for an unreadable owner record, because the node that
-                // takes the store over could not claim it.
+                // Of all unreadable facts, only the store's owner record refuses a switchover. The
+                // target must read that record to become the new owner.
                 (Request::Release { .. }, kind) => kind == UnseenKind::OwnerRecord,
                 (_, UnseenKind::Snapshots) => needs_snapshots,
                 _ => true,

@@ -116,7 +116,7 @@ mod tests {
     use crate::Placement;
 
     #[test]
-    fn drop_ins_of_packages_count_unless_they_are_masked() {
+    fn watchdog_setting_in_a_systemd_drop_in_is_found_unless_it_is_masked() {
         for place in ["run", "usr/local/lib", "usr/lib"] {
             let root = tempfile::tempdir().unwrap();
             let write = |place: &str, text: &str| {

@@ -1699,7 +1699,7 @@ fn replicas_that_differ_refuse_a_switchover_but_no_failover() {
 /// DRBD 9 with three copies leaves marks although nothing differs. A move removes them automatically while the service
 /// runs, and they do not prevent a takeover.
 #[test]
-fn unconfirmed_blocks_are_cleared_by_a_switchover_and_block_no_takeover() {
+fn out_of_sync_marks_without_a_verify_finding_allow_switchover_and_takeover() {
     for (has, by) in [("node1", "node2"), ("node2", "node1")] {
         let cluster = cluster();
         cluster.borrow_mut().leave_unconfirmed(has, by);

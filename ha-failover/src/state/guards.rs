@@ -29,7 +29,7 @@ use super::damage;
 use crate::base::clock::wall_clock;
 use crate::base::files::{read_json, write_json};
 use crate::base::runtime;
-pub(crate) use transitions::{DamageSuspicion, Evidence, Guards, Lead, Transition};
+pub(crate) use transitions::{DamageSuspicion, GuardEvent, Guards, Transition, UnreplicatedWrites};
 
 /// The runtime directory with the links to each resource's [`AHEAD_FILE`]. A link alone already
 /// marks the replica as having writes that its peer lacks, even while the file is missing.
@@ -39,7 +39,7 @@ const AHEAD_FILE: &str = "ahead.json";
 /// The content of [`AHEAD_FILE`]. The file exists while this replica has writes that its peer
 /// lacks.
 #[derive(Debug, Serialize, Deserialize)]
-struct AheadRecord {
+struct UnreplicatedWritesRecord {
     version: u32,
     /// When this node learned of a split brain, in which the peer also has writes of its own.
     diverged: Option<String>,
@@ -87,14 +87,14 @@ impl GuardFiles {
         name.to_string_lossy().into_owned()
     }
 
-    fn link_paths(&self, dir: &str) -> Vec<PathBuf> {
+    fn helper_link_paths(&self, dir: &str) -> Vec<PathBuf> {
         let dir = runtime::resolve(dir);
         self.drbd_names.iter().map(|name| dir.join(name)).collect()
     }
 
     /// Creates a link in `dir` to the record `file` for each of the resource's DRBD names.
-    fn create_links(&self, dir: &str, file: &str) -> io::Result<()> {
-        for link in self.link_paths(dir) {
+    fn create_helper_links(&self, dir: &str, file: &str) -> io::Result<()> {
+        for link in self.helper_link_paths(dir) {
             files::make_dirs(link.parent().unwrap_or(&link), files::PRIVATE_DIR)
                 .map_err(io::Error::other)?;
             match std::os::unix::fs::symlink(self.state_dir.join(file), link) {
@@ -113,7 +113,7 @@ impl GuardFiles {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
             Err(e) => return Err(e),
         }
-        for link in self.link_paths(dir) {
+        for link in self.helper_link_paths(dir) {
             // The link may not exist, so an error is ignored.
             let _ = fs::remove_file(link);
         }
@@ -123,7 +123,7 @@ impl GuardFiles {
     /// Marks the replica as ahead of its peer until the next boot, so that no resync overwrites it.
     /// Only the runtime links are created, so this works even while the state directory hangs.
     pub(crate) fn link_ahead_record(&self) -> io::Result<()> {
-        self.create_links(AHEAD_DIR, AHEAD_FILE)
+        self.create_helper_links(AHEAD_DIR, AHEAD_FILE)
     }
 
     /// Creates the links to the records that exist, so that the usermode helper finds them after a
@@ -135,14 +135,15 @@ impl GuardFiles {
 
     /// Returns the time at which a split brain was recorded, if it has not been resolved.
     pub(crate) fn split_brain_recorded_at(&self) -> Option<String> {
-        let record: AheadRecord = read_json(&self.state_dir.join(AHEAD_FILE)).ok()??;
+        let record: UnreplicatedWritesRecord =
+            read_json(&self.state_dir.join(AHEAD_FILE)).ok()??;
         record.diverged
     }
 
     /// Whether a split brain is recorded with a node other than `self.peer`, for which DRBD has
     /// called the usermode helper.
     pub(crate) fn has_split_brain_with_other_peer(&self) -> bool {
-        let record = read_json::<AheadRecord>(&self.state_dir.join(AHEAD_FILE));
+        let record = read_json::<UnreplicatedWritesRecord>(&self.state_dir.join(AHEAD_FILE));
         let other = record.ok().flatten().and_then(|it| it.peer);
         other
             .zip(self.peer)
@@ -151,13 +152,13 @@ impl GuardFiles {
 
     fn read_records(&self) -> Guards {
         let is_linked = self
-            .link_paths(AHEAD_DIR)
+            .helper_link_paths(AHEAD_DIR)
             .iter()
             .any(|link| link.is_symlink());
-        let lead = match read_json::<AheadRecord>(&self.state_dir.join(AHEAD_FILE)) {
-            Ok(Some(record)) if record.diverged.is_some() => Lead::Diverged,
-            Ok(None) if !is_linked => Lead::None,
-            _ => Lead::Ahead,
+        let lead = match read_json::<UnreplicatedWritesRecord>(&self.state_dir.join(AHEAD_FILE)) {
+            Ok(Some(record)) if record.diverged.is_some() => UnreplicatedWrites::Diverged,
+            Ok(None) if !is_linked => UnreplicatedWrites::None,
+            _ => UnreplicatedWrites::Ahead,
         };
         // If the lookup of the damage verdict's file fails, the file is assumed to exist, so that a
         // possibly damaged replica does not become the source of a resync.
@@ -174,7 +175,7 @@ impl GuardFiles {
 
     /// Updates the stored records of a lead and of damage with `evidence`, and returns whether a
     /// resync is refused. The caller must obey a refusal even if the records could not be stored.
-    pub(crate) fn apply(&self, evidence: Evidence) -> (Transition, io::Result<()>) {
+    pub(crate) fn apply(&self, evidence: GuardEvent) -> (Transition, io::Result<()>) {
         let before = self.read_records();
         let transition = before.after(evidence);
         let refusal = damage::refused_resync_marker_path(&self.resource_name());
@@ -182,7 +183,7 @@ impl GuardFiles {
         if transition.next.damage != DamageSuspicion::RefusedAsSource {
             // The refusal marker may not exist, so an error is ignored.
             let _ = fs::remove_file(refusal);
-        } else if transition.refuses_resync && evidence != Evidence::BecomesTarget {
+        } else if transition.refuses_resync && evidence != GuardEvent::BecomesTarget {
             marker_written = files::replace(&refusal, b"").map_err(io::Error::other);
         }
         (
@@ -199,20 +200,20 @@ impl GuardFiles {
         match (before.damage, after.damage) {
             (DamageSuspicion::None, _) => {}
             (_, DamageSuspicion::None) => self.remove_record(damage::DIR, damage::VERDICT_FILE)?,
-            _ => self.create_links(damage::DIR, damage::VERDICT_FILE)?,
+            _ => self.create_helper_links(damage::DIR, damage::VERDICT_FILE)?,
         }
         let path = self.state_dir.join(AHEAD_FILE);
         match (before.lead, after.lead) {
-            (Lead::None, Lead::None) => Ok(()),
-            (_, Lead::None) => self.remove_record(AHEAD_DIR, AHEAD_FILE),
+            (UnreplicatedWrites::None, UnreplicatedWrites::None) => Ok(()),
+            (_, UnreplicatedWrites::None) => self.remove_record(AHEAD_DIR, AHEAD_FILE),
             _ if before.lead == after.lead && path.exists() => {
-                self.create_links(AHEAD_DIR, AHEAD_FILE)
+                self.create_helper_links(AHEAD_DIR, AHEAD_FILE)
             }
             _ => {
-                self.create_links(AHEAD_DIR, AHEAD_FILE)?;
-                let record = AheadRecord {
+                self.create_helper_links(AHEAD_DIR, AHEAD_FILE)?;
+                let record = UnreplicatedWritesRecord {
                     version: 1,
-                    diverged: (after.lead == Lead::Diverged).then(wall_clock),
+                    diverged: (after.lead == UnreplicatedWrites::Diverged).then(wall_clock),
                     peer: self.peer,
                 };
                 write_json(&path, &record).map_err(io::Error::other)

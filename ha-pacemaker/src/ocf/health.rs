@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn network_fault_impairs_the_standby_earlier_and_longer_than_the_active_node() {
+    fn network_fault_marks_the_standby_unfit_earlier_and_longer_than_the_active_node() {
         let impaired = |active| -> Vec<_> {
             let mut health = Health::default();
             let found = times().filter(|&now| {

@@ -152,7 +152,8 @@ impl EtcdEngine {
         !service.automatic().client_lease.is_zero()
             && self.etcd_reachability.etcd_has_just_recovered(now)
             && self.view.connected.is_empty()
-            && self.off_evidence_revision != self.state_machine_record().map(|seen| seen.revision)
+            && self.record_revision_when_peer_was_off
+                != self.state_machine_record().map(|seen| seen.revision)
     }
 
     /// The disconnected peers that DRBD has marked as Outdated, which keeps them from taking over.

@@ -49,8 +49,8 @@ impl EtcdEngine {
                     .max(now.saturating_sub(detection + reading_age));
             }
         }
-        // With `allow-two-primaries`, a connection does not prove that the peer is Secondary.
-        // Clearing the detection time keeps a connection from counting as a renewal of the lease.
+        // A DRBD connection normally renews the lease, because a connected peer cannot become
+        // Primary. With `allow-two-primaries` it can, so that kind of renewal is switched off.
         self.timing.notices_loss.take_if(|_| drbd.two_primaries);
     }
 

@@ -58,7 +58,8 @@ impl EtcdEngine {
     ) {
         if let Some(machine) = &mut self.state_machine {
             machine.proved_off(node, revision);
-            (self.off_evidence_revision, self.off_evidence) = (Some(revision), Some(evidence));
+            (self.record_revision_when_peer_was_off, self.off_evidence) =
+                (Some(revision), Some(evidence));
         }
     }
 
@@ -116,7 +117,7 @@ impl EtcdEngine {
                 PowerAction::Fence,
             ));
         }
-        let proved = self.off_evidence_revision == Some(seen.revision);
+        let proved = self.record_revision_when_peer_was_off == Some(seen.revision);
         if proved
             || self.notes.disarmed.is_some()
             || !record.current.among(self.view.clean).contains(me)

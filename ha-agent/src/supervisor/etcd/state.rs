@@ -188,7 +188,7 @@ pub(crate) struct EtcdEngine {
     pub(super) former_owner_and_epoch: Option<(Node, u64)>,
     /// The revision of the record at which the state machine was given evidence that the former
     /// owner is off. The evidence counts for that revision only.
-    pub(super) off_evidence_revision: Option<Revision>,
+    pub(super) record_revision_when_peer_was_off: Option<Revision>,
     pub(super) off_evidence: Option<OffEvidence>,
     /// From when this node may ask the fence device whether the owner is off. Less preferred nodes
     /// wait longer, so that a preferred node takes over first.
@@ -268,7 +268,7 @@ impl EtcdEngine {
             draining: false,
             network_and_etcd_lost_since: None,
             former_owner_and_epoch: None,
-            off_evidence_revision: None,
+            record_revision_when_peer_was_off: None,
             off_evidence: None,
             may_query_owner_power_at: Duration::ZERO,
             failed_peer: FailedPeer::default(),
@@ -285,7 +285,10 @@ impl EtcdEngine {
 
     pub(super) fn start_state_machine(&mut self, renewed: Duration) -> &mut Agent {
         self.incarnation += 1;
-        (self.has_old_grace_time, self.off_evidence_revision) = (false, None);
+        (
+            self.has_old_grace_time,
+            self.record_revision_when_peer_was_off,
+        ) = (false, None);
         self.state_machine
             .insert(Agent::new(self.setup.me, Arc::clone(&self.setup.config), renewed).aligned())
     }

@@ -150,7 +150,7 @@ impl QuorumEngine {
         let until = match self.shutdown {
             ShutdownStage::NotBegun => {
                 tracing::info!(resource = %service.name, "system shutdown: stopping cleanly");
-                self.vote.peer_doubts_its_vote_until().unwrap_or_default()
+                self.vote.peer_unsure_of_quorum_until().unwrap_or_default()
             }
             ShutdownStage::Lingering(until) => until,
             ShutdownStage::Stopping => {

@@ -21,9 +21,9 @@ const QUERY_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The query about the disarmed mode for each connected peer that has an ssh address.
 #[derive(Default)]
-pub(super) struct DisarmedModeQueries(BTreeMap<String, ModeQuery>);
+pub(super) struct DisarmedModeQueries(BTreeMap<String, DisarmedModeQuery>);
 
-struct ModeQuery {
+struct DisarmedModeQuery {
     blocks_promotion_until: Duration,
     next_query_at: Duration,
 }
@@ -48,7 +48,7 @@ impl DisarmedModeQueries {
             .iter()
             .filter(|peer| drbd.connected_to(peer) && has_ssh(peer))
         {
-            let query = self.0.entry(peer.clone()).or_insert(ModeQuery {
+            let query = self.0.entry(peer.clone()).or_insert(DisarmedModeQuery {
                 blocks_promotion_until: cx.now + FIRST_MODE_ANSWER_TIMEOUT,
                 next_query_at: cx.now,
             });

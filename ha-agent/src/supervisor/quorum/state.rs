@@ -135,7 +135,7 @@ impl QuorumEngine {
         self.quorum_setting_problem = kernel::quorum_setting_problem(drbd, nodes.len());
         self.peer_doubts_its_vote = self
             .vote
-            .peer_doubts_its_vote_until()
+            .peer_unsure_of_quorum_until()
             .is_some_and(|until| cx.now < until);
         let preferred = nodes.iter().take_while(|node| **node != cx.me());
         let preferred =

@@ -76,7 +76,7 @@ impl VoteTracker {
 
     /// Until when the peer's agent may be unsure that its own quorum vote counts, and so would not
     /// take over, although its replica has all data.
-    pub(super) fn peer_doubts_its_vote_until(&self) -> Option<Duration> {
+    pub(super) fn peer_unsure_of_quorum_until(&self) -> Option<Duration> {
         self.counted
             .sure_there(self.detection_time)
             .filter(|_| self.has_two_replicas)

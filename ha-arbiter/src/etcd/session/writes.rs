@@ -79,7 +79,7 @@ impl<T> Session<T> {
         for mut pending in std::mem::take(&mut self.pending) {
             if !pending.is_read() && !batch.is_full() {
                 let resource = &self.resources[&pending.resource];
-                match change_for_task(&pending.task, resource, lease, &self.config) {
+                match build_etcd_write(&pending.task, resource, lease, &self.config) {
                     Ok(change) => {
                         pending.position_in_call = change.and_then(|change| batch.add(change))
                     }
@@ -171,7 +171,7 @@ impl<T> Session<T> {
 
 /// Builds the etcd change that executes `task`. Returns `None` for a read, and for an acquisition
 /// while the node has no lease.
-fn change_for_task(
+fn build_etcd_write(
     task: &Task,
     resource: &Resource,
     lease: Option<LeaseId>,

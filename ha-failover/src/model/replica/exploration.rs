@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use super::{Standing, StandingInputs};
 use crate::model::facts::Disk;
-use crate::state::guards::{Evidence, Guards, Lead};
+use crate::state::guards::{GuardEvent, Guards, UnreplicatedWrites};
 use drbd::Generations;
 
 /// The rules that the modelled nodes follow. The faulty rules of release 0.2.2 show that the
@@ -213,7 +213,7 @@ impl World {
             outdated_by_record: None,
             etcd_record_unread: false,
             resync_unconfirmed: node.resync_unconfirmed,
-            split_brain: node.split_brain || node.guards.lead == Lead::Diverged,
+            split_brain: node.split_brain || node.guards.lead == UnreplicatedWrites::Diverged,
             served_alone: may_lead && node.is_owner && node.generations.has_own_generation(),
             refused_as_source: may_lead && node.has_refused_to_be_sync_source(),
             was_current: node.was_current,
@@ -224,8 +224,8 @@ impl World {
 
     /// Updates node `n`'s records of a lead and of damage with `evidence`, and returns whether the
     /// node refuses the resync that is about to start.
-    fn update_resync_guards(&mut self, n: usize, evidence: Evidence, rules: Rules) -> bool {
-        if rules == Rules::Release022 && evidence == Evidence::UnreplicatedWrites {
+    fn update_resync_guards(&mut self, n: usize, evidence: GuardEvent, rules: Rules) -> bool {
+        if rules == Rules::Release022 && evidence == GuardEvent::UnreplicatedWrites {
             return false;
         }
         let transition = self.nodes[n].guards.after(evidence);

@@ -15,7 +15,7 @@ use crate::model::facts::{Disk, Drbd, PeerFacts, Role};
 use crate::node::step::{MIN_TIMEOUT, Performed, Retry, failed};
 use crate::node::{Node, drbd};
 use crate::placement::listed;
-use crate::state::guards::Evidence;
+use crate::state::guards::GuardEvent;
 
 /// How long to wait before checking whether to continue.
 pub(super) const ASK: Duration = Duration::from_millis(500);
@@ -121,7 +121,7 @@ impl Node {
     }
 
     pub(super) fn connect_discarding(&self, deadline: Duration) -> Performed {
-        self.update_guards(Evidence::WritesDiscarded)?;
+        self.update_guards(GuardEvent::WritesDiscarded)?;
         self.discards.store(true, Ordering::SeqCst);
         self.connect_begins();
         let operations = self.conf.connect(&self.family()?).map_err(failed)?;

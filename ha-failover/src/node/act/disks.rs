@@ -16,7 +16,7 @@ use crate::model::facts::{PeerFacts, Replication};
 use crate::node::Node;
 use crate::node::drbd::outcome;
 use crate::node::step::{Performed, Retry, failed, host};
-use crate::state::guards::Evidence;
+use crate::state::guards::GuardEvent;
 
 /// The minimum number of peers that DRBD 9 metadata gets room for. With room for only one peer DRBD
 /// writes no activity log while it is Secondary of a Primary, and when it becomes Primary itself it
@@ -89,7 +89,7 @@ impl Node {
         }
         self.change("created", || drbd_md::create(&target, &options))?
             .map_err(|e| failed(chain(&e)))?;
-        self.update_guards(Evidence::Replaced)?;
+        self.update_guards(GuardEvent::Replaced)?;
         Ok(Done::now())
     }
 

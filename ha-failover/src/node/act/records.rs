@@ -8,7 +8,7 @@ use crate::exec::world::{Done, World};
 use crate::model::ownership;
 use crate::node::Node;
 use crate::node::step::{Performed, error, failed};
-use crate::state::guards::Evidence;
+use crate::state::guards::GuardEvent;
 use crate::state::ledger::{Ledger, OwnerRecord};
 
 impl Node {
@@ -47,7 +47,7 @@ impl Node {
         self.change("kept", || self.state.back_up_ledger_before_wipe(&ledger))?
             .map_err(|e| error(&e))?;
         self.forget_disks()?;
-        self.update_guards(Evidence::Replaced)?;
+        self.update_guards(GuardEvent::Replaced)?;
         self.record(|ledger| *ledger = Ledger::default())
     }
 
@@ -66,7 +66,7 @@ impl Node {
     pub(super) fn record_handed_back(&self) -> Performed {
         self.leave_notes()?;
         // Other tools resync from now on, which this record would not notice.
-        self.update_guards(Evidence::WritesDiscarded)?;
+        self.update_guards(GuardEvent::WritesDiscarded)?;
         self.forget_disks()?;
         let at = self.wall();
         self.record(|ledger| {

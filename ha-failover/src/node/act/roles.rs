@@ -19,7 +19,7 @@ use crate::node::drbd::{failure, outcome};
 use crate::node::step::{MIN_TIMEOUT, Performed, Retry, error, failed};
 use crate::node::{CURRENT_DIR, Node};
 use crate::placement::listed;
-use crate::state::guards::Evidence;
+use crate::state::guards::GuardEvent;
 use crate::state::ledger::Ledger;
 
 /// "Refusing to be Primary while peer is not outdated" (drbd_strings.c).
@@ -234,8 +234,8 @@ impl Node {
         }
         if seen.copies().count() == 1 {
             // The generation that this promotion begins must not let the node start alone after an interruption.
-            self.update_guards(Evidence::UnreplicatedWrites)?;
-            self.update_guards(Evidence::SplitBrain)?;
+            self.update_guards(GuardEvent::UnreplicatedWrites)?;
+            self.update_guards(GuardEvent::SplitBrain)?;
         }
         if seen.role == Role::Primary {
             return Ok(Done::already());

@@ -11,7 +11,7 @@
 
 /// The record that this replica has writes that its peer lacks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Lead {
+pub(crate) enum UnreplicatedWrites {
     #[default]
     None,
     /// This replica has writes that its peer lacks.
@@ -36,13 +36,13 @@ pub(crate) enum DamageSuspicion {
 /// and that it may be damaged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Guards {
-    pub(crate) lead: Lead,
+    pub(crate) lead: UnreplicatedWrites,
     pub(crate) damage: DamageSuspicion,
 }
 
 /// An observation or decision that may change whether a replica is recorded as ahead or damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Evidence {
+pub(crate) enum GuardEvent {
     /// DRBD's metadata has a generation and writes that the disconnected peer lacks.
     UnreplicatedWrites,
     /// DRBD has reported a split brain.
@@ -76,26 +76,34 @@ pub(crate) struct Transition {
 impl Guards {
     /// Returns the records of a lead and of damage after `evidence`, and whether the resync that
     /// DRBD is about to start is refused.
-    pub(crate) fn after(self, evidence: Evidence) -> Transition {
+    pub(crate) fn after(self, evidence: GuardEvent) -> Transition {
         use DamageSuspicion as S;
-        use Evidence as E;
+        use GuardEvent as E;
         let (lead, damage, refuses_resync) = match (evidence, self.lead, self.damage) {
-            (E::UnreplicatedWrites, Lead::None, damage) => (Lead::Ahead, damage, false),
-            (E::SplitBrain, Lead::Ahead, damage) => (Lead::Diverged, damage, false),
+            (E::UnreplicatedWrites, UnreplicatedWrites::None, damage) => {
+                (UnreplicatedWrites::Ahead, damage, false)
+            }
+            (E::SplitBrain, UnreplicatedWrites::Ahead, damage) => {
+                (UnreplicatedWrites::Diverged, damage, false)
+            }
             (E::UnreplicatedWrites | E::SplitBrain, lead, damage) => (lead, damage, false),
 
-            (E::BecomesSource, _, S::None) => (Lead::None, S::None, false),
+            (E::BecomesSource, _, S::None) => (UnreplicatedWrites::None, S::None, false),
             (E::BecomesSourceOfThird, lead, S::None) => (lead, S::None, false),
             (E::BecomesSource | E::BecomesSourceOfThird, lead, _) => {
                 (lead, S::RefusedAsSource, true)
             }
-            (E::BecomesTarget, Lead::None, _) => (Lead::None, S::None, false),
-            (E::BecomesTarget, _, damage) => (Lead::Diverged, damage, true),
+            (E::BecomesTarget, UnreplicatedWrites::None, _) => {
+                (UnreplicatedWrites::None, S::None, false)
+            }
+            (E::BecomesTarget, _, damage) => (UnreplicatedWrites::Diverged, damage, true),
 
-            (E::InSync | E::WritesDiscarded, _, S::None) => (Lead::None, S::None, false),
-            (E::InSync | E::WritesDiscarded, ..) => (Lead::None, S::Recorded, false),
+            (E::InSync | E::WritesDiscarded, _, S::None) => {
+                (UnreplicatedWrites::None, S::None, false)
+            }
+            (E::InSync | E::WritesDiscarded, ..) => (UnreplicatedWrites::None, S::Recorded, false),
             (E::DamageRefuted, lead, _) => (lead, S::None, false),
-            (E::Replaced, ..) => (Lead::None, S::None, false),
+            (E::Replaced, ..) => (UnreplicatedWrites::None, S::None, false),
         };
         Transition {
             next: Guards { lead, damage },

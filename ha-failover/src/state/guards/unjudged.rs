@@ -19,15 +19,16 @@ use crate::state::lock::Working;
 const UNJUDGED_VERIFY_DIR: &str = runtime_path!("unjudged");
 
 impl GuardFiles {
-    /// Marks that an online verify has begun a segment whose differences are not judged yet, so
-    /// that the usermode helper can record a verdict of damage if the verifying process dies.
+    /// Marks that an online verify is comparing a range of blocks. If its process dies before it
+    /// has decided which replica is correct, the usermode helper finds this mark, and records that
+    /// the replica may be damaged.
     pub(crate) fn mark_verify_segment_unjudged(&self) -> io::Result<()> {
-        self.create_links(UNJUDGED_VERIFY_DIR, damage::VERDICT_FILE)
+        self.create_helper_links(UNJUDGED_VERIFY_DIR, damage::VERDICT_FILE)
     }
 
     /// Removes the mark of an unjudged verify segment.
     pub(crate) fn clear_unjudged_verify_mark(&self) {
-        for link in self.link_paths(UNJUDGED_VERIFY_DIR) {
+        for link in self.helper_link_paths(UNJUDGED_VERIFY_DIR) {
             // The link may not exist, so an error is ignored.
             let _ = fs::remove_file(link);
         }

@@ -1,6 +1,6 @@
 //! What DRBD 8.4 does in the model: generations, the handshake, resyncs and lost connections.
 
-use super::{Evidence, Link, Node, Rules, World};
+use super::{GuardEvent, Link, Node, Rules, World};
 use crate::model::facts::Disk;
 use crate::state::guards::DamageSuspicion;
 
@@ -110,7 +110,7 @@ impl World {
             (_, Comparison::Same, _) => return self.become_in_sync(rules),
             (_, Comparison::SplitBrain, None) => {
                 for n in 0..2 {
-                    self.update_resync_guards(n, Evidence::SplitBrain, rules);
+                    self.update_resync_guards(n, GuardEvent::SplitBrain, rules);
                     (self.nodes[n].split_brain, self.nodes[n].is_standalone) = (true, true);
                 }
                 return;
@@ -124,7 +124,7 @@ impl World {
         self.nodes[target].disk = self.nodes[target].disk.min(Disk::Outdated);
         self.nodes[source].disk = Disk::UpToDate;
         self.nodes[source].is_suspended = false;
-        if self.update_resync_guards(source, Evidence::BecomesSource, rules) {
+        if self.update_resync_guards(source, GuardEvent::BecomesSource, rules) {
             self.nodes[source].is_standalone = true;
             if self.nodes[source].is_primary {
                 self.continue_alone(source);
@@ -139,7 +139,7 @@ impl World {
             self.nodes[source].peer_is_outdated,
             self.nodes[source].split_brain,
         ) = (true, false);
-        let is_refused = self.update_resync_guards(target, Evidence::BecomesTarget, rules);
+        let is_refused = self.update_resync_guards(target, GuardEvent::BecomesTarget, rules);
         let node = &mut self.nodes[target];
         (node.split_brain, node.is_standalone) = (is_refused, is_refused);
         if !is_refused {
@@ -173,7 +173,7 @@ impl World {
     fn become_in_sync(&mut self, rules: Rules) {
         self.link = Link::InSync;
         for n in 0..2 {
-            self.update_resync_guards(n, Evidence::InSync, rules);
+            self.update_resync_guards(n, GuardEvent::InSync, rules);
             let peer_serves = self.nodes[1 - n].is_primary;
             let node = &mut self.nodes[n];
             node.is_owner &= !peer_serves;

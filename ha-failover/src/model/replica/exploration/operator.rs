@@ -1,9 +1,9 @@
 //! The steps of the model: faults, the workload and the commands.
 
 use super::drbd::Comparison;
-use super::{BadBlockKind, Evidence, Link, Rules, Standing, Step, World};
+use super::{BadBlockKind, GuardEvent, Link, Rules, Standing, Step, World};
 use crate::model::facts::Disk;
-use crate::state::guards::{DamageSuspicion, Lead};
+use crate::state::guards::{DamageSuspicion, UnreplicatedWrites};
 
 /// Returns `None` unless the precondition of a step holds, so that `?` rejects the step.
 fn require(holds: bool) -> Option<()> {
@@ -75,12 +75,12 @@ impl World {
                 let is_covered = self.bad_block == Some(BadBlockKind::Checksummed);
                 let is_clean = !(is_covered && self.nodes[n].has_bad_block);
                 require(is_clean && (is_covered || rules == Rules::Release022))?;
-                self.update_resync_guards(n, Evidence::DamageRefuted, rules);
+                self.update_resync_guards(n, GuardEvent::DamageRefuted, rules);
             }
             Step::OverwritePeer(n) => {
                 require(self.serves(n) && self.nodes[n].guards.damage != DamageSuspicion::None)?;
                 self.loss_of_good_block_is_accepted = true;
-                self.update_resync_guards(n, Evidence::DamageRefuted, rules);
+                self.update_resync_guards(n, GuardEvent::DamageRefuted, rules);
             }
             Step::ResolveSplitBrain { victim } => {
                 require(both_on && self.link == Link::Apart)?;
@@ -124,9 +124,9 @@ impl World {
             && node.disk >= Disk::Outdated
             && node.generations.has_own_generation()
         {
-            self.update_resync_guards(n, Evidence::UnreplicatedWrites, rules);
+            self.update_resync_guards(n, GuardEvent::UnreplicatedWrites, rules);
             if node.split_brain {
-                self.update_resync_guards(n, Evidence::SplitBrain, rules);
+                self.update_resync_guards(n, GuardEvent::SplitBrain, rules);
             }
         }
     }
@@ -192,13 +192,13 @@ impl World {
         self.nodes[victim].has_unreplicated_writes = false;
         self.loss_of_good_block_is_accepted |= self.bad_block_is_marked_out_of_sync
             && self.nodes[survivor].guards.damage == DamageSuspicion::None;
-        self.update_resync_guards(victim, Evidence::WritesDiscarded, rules);
+        self.update_resync_guards(victim, GuardEvent::WritesDiscarded, rules);
         let node = &mut self.nodes[victim];
         (node.is_primary, node.is_suspended, node.is_owner) = (false, false, false);
         node.generations.begin_generation_unless_ahead();
         *self = self.with_renumbered_uuids();
         let is_missed = self.compare_generations() != Comparison::SplitBrain;
-        if is_missed && self.nodes[survivor].guards.lead == Lead::Diverged {
+        if is_missed && self.nodes[survivor].guards.lead == UnreplicatedWrites::Diverged {
             self.nodes[survivor].generations.begin_generation();
             *self = self.with_renumbered_uuids();
         }
