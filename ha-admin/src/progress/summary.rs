@@ -88,7 +88,7 @@ impl fmt::Display for PlanSummary {
     }
 }
 
-/// A report from [`Plan::run`] or [`Plan::show`]. `Display` renders it as text.
+/// A report from [`Plan::run`](crate::Plan::run) or [`Plan::show`](crate::Plan::show). `Display` renders it as text.
 #[derive(Clone, Copy, Debug)]
 pub enum Progress<'a> {
     /// The plan, before its first step.
