@@ -280,12 +280,12 @@ codes! {
     AgentSettings = "agent-settings",
     /// Another container or the host uses data that would be deleted or replaced.
     ContainerDataInUse = "container-data-in-use",
-    /// An interface of a running container has left its bridge, or has disappeared.
-    InterfaceDetached = "interface-detached",
     /// A node has another version of a password, certificate or settings file, and keeps it.
     FileDiffers = "file-differs",
     /// The etcd member or login on another machine cannot be set up.
     MachineUnusable = "machine-unusable",
+    /// An interface of a running container has left its bridge, or has disappeared.
+    InterfaceDetached = "interface-detached",
     /// `failover-agent` reports a risk that does not prevent a failover yet.
     AgentWarns = "agent-warns",
 }
