@@ -231,14 +231,15 @@ pub enum Operation {
     ///
     /// # Examples
     ///
-    /// DRBD 8.4 ignores the node id and the name. `drbd-conf` builds this operation from drbd.conf.
+    /// DRBD 8.4 ignores the node id and the name; on DRBD 9, `drbdsetup show` prints them.
+    /// `drbd-conf` builds this operation from drbd.conf.
     ///
     /// ```no_run
     /// use drbd_nl::{AddressPair, ConnectionRef, Drbd, NetOptions, NodeId, Operation};
     /// use std::time::Duration;
     ///
     /// let mut connection = ConnectionRef::only("r0".parse()?);
-    /// connection.peer_node_id = Some(NodeId(0));
+    /// connection.peer_node_id = Some(NodeId(1));
     /// connection.addresses = Some(AddressPair {
     ///     local: "ipv4:10.0.254.2:7788".parse()?,
     ///     remote: "ipv4:10.0.254.1:7788".parse()?,
