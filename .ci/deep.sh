@@ -24,7 +24,7 @@ agent_scenarios() {
 
 found_scenarios() {
     # shellcheck disable=SC2016 # for awk
-    play_scenarios '$2 != "quorum"' testing/scenarios/found/*.txt
+    play_scenarios '$2 !~ /^(one-slot|quorum|three-copies)$/' testing/scenarios/found/*.txt
 }
 
 # The tests that have less or nothing to do on DRBD 8.4, and those of held writes.
