@@ -322,12 +322,16 @@ fn notifications(cluster: &Cluster) {
          grep '/bin/sleep.* 1 s' /run/notify.log",
     );
     cluster.failover("node1", &["start", "r0"]).ok("start");
-    let recovered = "grep -E 'well|degraded|no-standby'";
-    cluster.eventually("node1", &format!("{recovered} /run/eager"));
-    let quiet = format!(
-        "kill $(cat /run/notify.pids); test ! -e /run/patient; test ! -e /run/filtered; ! {recovered} /run/sparse"
-    );
-    cluster.shell("node1", &quiet);
+    // The end of a problem is reported at once, but the next warning waits for `between`.
+    let recovered = "for file in eager sparse; do tail -n 1 /run/$file | grep well; done";
+    cluster.eventually("node1", recovered);
+    cluster.shell("node1", ": >/run/eager; : >/run/sparse");
+    cluster.failover("node2", &["down", "r0"]).ok("down");
+    cluster.eventually("node1", "grep -E 'degraded|no-standby' /run/eager");
+    let quiet = "sleep 2; kill $(cat /run/notify.pids)
+        test ! -e /run/patient; test ! -e /run/filtered; test ! -s /run/sparse";
+    cluster.shell("node1", quiet);
+    cluster.shell("node2", "failover up r0; failover wait-sync r0");
 }
 
 /// The agent of the active node, with one etcd member that has all three addresses of the example.
