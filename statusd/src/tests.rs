@@ -743,6 +743,19 @@ fn takeover_is_notified_as_moved_with_both_node_names() {
 }
 
 #[test]
+fn a_move_soon_after_the_start_of_the_daemon_is_notified() {
+    let mut moved = state("well");
+    let nodes = &mut moved.stores[0].overview.nodes;
+    let (one, two) = (nodes["node1"].clone(), nodes["node2"].clone());
+    nodes.extend([("node1".into(), two), ("node2".into(), one)]);
+    // Neither of these first states is reported.
+    for (first, seconds) in [("well", 2), ("serves-alone", 30)] {
+        let all = reported(&[(&state(first), seconds), (&moved, 100)]);
+        assert_eq!(events(&all), ["moved"], "{first}");
+    }
+}
+
+#[test]
 fn a_failover_without_a_known_former_owner_ends_with_moved() {
     let (mut unknown, mut taken) = (state("owner-lost"), state("calm"));
     unknown.stores[0].figures = taken.stores[0].figures.clone();

@@ -143,6 +143,10 @@ impl Tracker {
         let active = self.state.active.clone().filter(|_| !split);
         let has_begun =
             self.incident_at.get(&Event::TakeoverBegun) > self.reported_at.get(&Event::Moved);
+        // The first active node counts at once, even if its state is too brief or too early to report.
+        if self.owner.is_none() && !has_begun {
+            self.owner.clone_from(&active);
+        }
         // After a boot no former owner is known, but a failover that was reported still needs its end.
         let moved = (self.owner.is_some() || has_begun) && active.is_some() && self.owner != active;
 
