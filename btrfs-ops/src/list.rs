@@ -27,9 +27,9 @@ use crate::walk::Subvolumes;
 ///
 /// # Errors
 ///
-/// [`ErrorKind::NotBtrfs`]; [`ErrorKind::NotSubvolume`] for [`Scope::Below`] on something else;
-/// [`ErrorKind::NotFound`] for [`Scope::BelowId`] if the subvolume does not exist or is deleted;
-/// [`ErrorKind::Permission`] for [`Scope::Filesystem`] and [`Scope::BelowId`] without privileges,
+/// [`ErrorKind::NotBtrfs`](crate::ErrorKind::NotBtrfs); [`ErrorKind::NotSubvolume`](crate::ErrorKind::NotSubvolume) for [`Scope::Below`] on something else;
+/// [`ErrorKind::NotFound`](crate::ErrorKind::NotFound) for [`Scope::BelowId`] if the subvolume does not exist or is deleted;
+/// [`ErrorKind::Permission`](crate::ErrorKind::Permission) for [`Scope::Filesystem`] and [`Scope::BelowId`] without privileges,
 /// unless `fs` is the root directory of the subvolume in question. Subvolumes that cannot be read
 /// are not an error, but are listed in [`Listing::unreachable`].
 ///
@@ -82,7 +82,7 @@ pub enum IdState {
 ///
 /// # Errors
 ///
-/// [`ErrorKind::NotBtrfs`], [`ErrorKind::Permission`].
+/// [`ErrorKind::NotBtrfs`](crate::ErrorKind::NotBtrfs), [`ErrorKind::Permission`](crate::ErrorKind::Permission).
 ///
 /// # Privileges
 ///
