@@ -454,12 +454,11 @@ impl Cluster {
         }
         self.note_gaps(&marks, Cause::NodeLoss, &taken);
         self.note_gaps(&marks, Cause::StandbyLoss, &waiting);
-        let unanswered = self.note_unanswered(&marks);
-        ensure!(
-            // In the full story the clients pause between records, so there may be no record under way.
-            unanswered > 0 || self.changes.full || taken.is_empty(),
-            "no record was on its way when {lost} was lost; nothing was shown"
-        );
+        // In the full story the clients pause between records, so there may be no record under way.
+        if !self.changes.full {
+            self.await_unanswered(&marks, &taken)?;
+        }
+        self.note_unanswered(&marks);
         self.writes(200)?;
         Ok(taken)
     }
@@ -529,15 +528,30 @@ impl Cluster {
         gaps
     }
 
+    /// Waits until each client of `resources` has given a record up since `marks`, which shows that the loss of their node
+    /// interrupted a write. After a fast takeover, one writer gets answers again while the others still wait for theirs.
+    fn await_unanswered(
+        &self,
+        marks: &BTreeMap<&'static str, usize>,
+        resources: &[&str],
+    ) -> Result<()> {
+        for served in resources.iter().flat_map(|name| self.served_from(name)) {
+            let mark = marks.get(served.service.name).copied().unwrap_or(0);
+            let what = "a record that the lost node left unanswered";
+            served
+                .client
+                .wait_until(what, PATIENCE, |history| history.unknown_since(mark) > 0)?;
+        }
+        Ok(())
+    }
+
     /// Counts the records since `marks` that got no answer.
-    pub(crate) fn note_unanswered(&mut self, marks: &BTreeMap<&'static str, usize>) -> u64 {
+    pub(crate) fn note_unanswered(&mut self, marks: &BTreeMap<&'static str, usize>) {
         let since = |served: &Served| {
             let mark = marks.get(served.service.name).copied().unwrap_or(0);
             served.client.look(|history| history.unknown_since(mark)) as u64
         };
-        let unanswered = self.served.iter().map(since).sum();
-        self.unanswered = Some(unanswered);
-        unanswered
+        self.unanswered = Some(self.served.iter().map(since).sum());
     }
 
     /// Lets every client write so many records, or as many fewer as it is slower.
