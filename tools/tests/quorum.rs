@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use drbd_nl::{Base, Drbd, Minor, OnNoData, Operation, Outcome, ResourceName, ResourceOptions};
 use serde_json::Value;
 use testkit::{AGENT, Cluster, DEADLINE, WATCHDOG};
-use uml_lab::{Command, Disk};
+use uml_lab::{Command, Disk, Policy};
 
 /// node1 and node2 have a copy.
 const NAMES: [&str; 3] = ["node1", "node2", "node3"];
@@ -450,6 +450,39 @@ fn drbd9_each_node_or_link_loss_leaves_the_expected_roles_and_quorum() {
     cluster.assert_kept("node1", acknowledged);
     all.returns(&["node2"]);
     all.well("node1");
+}
+
+// The node with the lower id repeats the handshake, and a slow link makes each attempt long.
+#[test]
+#[ignore = "needs DRBD 9"]
+fn drbd9_a_former_primary_steps_down_while_its_successor_repeats_the_handshake() {
+    let Some(all) = Quorum::boot("quorum-handshake", 0) else {
+        return;
+    };
+    all.ready("node1");
+    all.switch_over("node1", "node2");
+    all.ready("node2");
+    let acknowledged = all.acknowledged("node2");
+
+    all.try_sh("node2", "kill -STOP $(/bin/busybox pidof failover-agent)");
+    all.cut("node2", "node1");
+    all.cut("node2", "node3");
+    all.await_agent_state("node1", "active");
+    all.sh("node2", "/bin/busybox dmesg -c");
+    let wire = all.lab.wire("repl");
+    wire.heal_all();
+    let slow = Policy::new().delay(Duration::from_millis(200));
+    wire.set("node1", "node2", slow);
+    wire.set("node2", "node1", slow);
+    testkit::poll(DEADLINE, || {
+        let log = all.sh("node2", "/bin/busybox dmesg");
+        let attempts = log.matches("drbd_sync_handshake").count();
+        (attempts >= 3).then_some(()).ok_or(log)
+    });
+    all.try_sh("node2", "kill -CONT $(/bin/busybox pidof failover-agent)");
+
+    all.well("node1");
+    all.assert_kept("node1", acknowledged);
 }
 
 // Fault 63

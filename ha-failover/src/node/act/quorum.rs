@@ -6,7 +6,7 @@ use drbd_nl::{ErrorKind, Operation};
 
 use super::roles::passing;
 use crate::exec::world::{Done, Failure};
-use crate::model::facts::Role;
+use crate::model::facts::{Drbd, Role};
 use crate::model::ownership;
 use crate::model::quorum::Grant;
 use crate::node::Node;
@@ -61,11 +61,48 @@ impl Node {
         self.await_end(limit)
     }
 
+    /// Becomes Secondary although the store is in use.
+    ///
+    /// DRBD 9.3.3 defers a demotion while a handshake is pending, and a peer with newer data may repeat the handshake for
+    /// as long as this node is Primary. A node without quorum therefore stops connecting until it is Secondary.
     pub(super) fn demote_failing_io(&self, limit: &Retry) -> Performed {
+        let left = || limit.left().max(MIN_TIMEOUT);
+        let connecting = self.peers_connecting_without_quorum();
+        for peer in &connecting {
+            // The demotion matters more, and usually succeeds anyway.
+            let _ = self.disconnect_from(peer, true, left());
+        }
         let operation = Operation::DemoteFailingIo {
             resource: self.resource_name()?,
         };
-        let done = self.run("demoted", &operation, limit.left().max(MIN_TIMEOUT))?;
-        outcome(done, &operation.to_string())
+        let done = self.run("demoted", &operation, left())?;
+        let done = outcome(done, &operation.to_string())?;
+        for peer in &connecting {
+            // If this fails, `status` reports the connection as StandAlone, and the agent restores it.
+            let _ = self.reconnect_unchanged(peer, left());
+        }
+        Ok(done)
+    }
+
+    fn peers_connecting_without_quorum(&self) -> Vec<String> {
+        let drbd = self.observed().ok().filter(Drbd::lacks_quorum);
+        let peers = drbd.into_iter().flat_map(|drbd| drbd.peers);
+        peers
+            .filter(|(_, peer)| !peer.connected() && !peer.given_up())
+            .map(|(name, _)| name)
+            .collect()
+    }
+
+    /// Lets DRBD connect again with the settings that the connection has, whatever drbd.conf says.
+    fn reconnect_unchanged(&self, peer: &str, deadline: Duration) -> Performed {
+        let Some(connection) = self.connection_to(peer)? else {
+            return Ok(Done::already());
+        };
+        let operation = Operation::Connect {
+            connection,
+            name: None,
+            options: Box::default(),
+        };
+        self.run_all(&[operation], deadline)
     }
 }
