@@ -12,6 +12,7 @@ use crate::model::quorum::Grant;
 use crate::node::Node;
 use crate::node::drbd::{failure, outcome};
 use crate::node::step::{MIN_TIMEOUT, Performed, Retry, error, failed};
+use crate::placement::listed;
 
 impl Node {
     /// Becomes Primary without any force, so that only a node with quorum does. What DRBD shows
@@ -58,7 +59,19 @@ impl Node {
         if self.observed()?.role == Role::Primary {
             self.demote_failing_io(&limit)?;
         }
-        self.await_end(limit)
+        let done = self.await_end(limit)?;
+        // An interrupted demotion leaves connections closed. They look like those that an operator has closed on purpose.
+        let peers = self.observed()?.peers;
+        let closed = peers.iter().filter(|(_, peer)| peer.given_up());
+        let closed: Vec<_> = closed.map(|(name, _)| name.as_str()).collect();
+        if closed.is_empty() {
+            return Ok(done);
+        }
+        Ok(done.note(format!(
+            "DRBD does not connect to {} (StandAlone); unless the agent reconnects it, run `failover up {}`",
+            listed(&closed),
+            self.resource.name
+        )))
     }
 
     /// Becomes Secondary although the store is in use.
@@ -66,22 +79,21 @@ impl Node {
     /// DRBD 9.3.3 defers a demotion while a handshake is pending, and a peer with newer data may repeat the handshake for
     /// as long as this node is Primary. A node without quorum therefore stops connecting until it is Secondary.
     pub(super) fn demote_failing_io(&self, limit: &Retry) -> Performed {
-        let left = || limit.left().max(MIN_TIMEOUT);
-        let connecting = self.peers_connecting_without_quorum();
-        for peer in &connecting {
-            // The demotion matters more, and usually succeeds anyway.
-            let _ = self.disconnect_from(peer, true, left());
-        }
         let operation = Operation::DemoteFailingIo {
             resource: self.resource_name()?,
         };
-        let done = self.run("demoted", &operation, left())?;
-        let done = outcome(done, &operation.to_string())?;
+        let connecting = self.peers_connecting_without_quorum();
         for peer in &connecting {
-            // If this fails, `status` reports the connection as StandAlone, and the agent restores it.
-            let _ = self.reconnect_unchanged(peer, left());
+            // The demotion matters more, and usually succeeds anyway.
+            let _ = self.disconnect_from(peer, true, MIN_TIMEOUT);
         }
-        Ok(done)
+        let demoted = self.run("demoted", &operation, limit.left().max(MIN_TIMEOUT));
+        // This also follows a failed demotion, because a Primary without connections could never regain quorum.
+        for peer in &connecting {
+            // If this fails, `status` reports the connection as StandAlone, and an armed agent restores it.
+            let _ = self.reconnect_unchanged(peer, MIN_TIMEOUT);
+        }
+        outcome(demoted?, &operation.to_string())
     }
 
     fn peers_connecting_without_quorum(&self) -> Vec<String> {
