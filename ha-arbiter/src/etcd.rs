@@ -446,10 +446,10 @@ impl Engine for Etcd {
             {"key": self.owner_key, "target": "MOD", "result": "EQUAL", "modRevision": lease.0.to_string()},
             {"key": self.owner_key, "target": "LEASE", "result": "EQUAL", "lease": id},
         ]);
-        // The transaction includes a read, which makes it linearizable. With comparisons alone, an
-        // etcd member would answer from its local state, which may be stale.
-        let read = json!([{"requestRange": {"key": self.owner_key}}]);
-        let confirm = json!({"compare": compare, "success": read, "failure": read});
+        // The transaction includes a write that changes nothing, so that it passes through etcd's
+        // log. Comparisons and reads alone can be answered from a stale state.
+        let barrier = self.http.barrier_operation.as_slice();
+        let confirm = json!({"compare": compare, "success": barrier, "failure": barrier});
         let confirmed = self.http.send_checked("kv/txn", &confirm, Retry::Yes)?;
         if confirmed["succeeded"] != true {
             return Err(gone("another process has taken it"));

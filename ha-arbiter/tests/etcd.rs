@@ -128,6 +128,24 @@ fn etcd_answers_random_requests_like_the_in_memory_engine() {
     assert!(revisions.len() > 50 && leases.len() > 10);
 }
 
+/// Older etcd can answer a read from an outdated state, but not a request that is in its log.
+#[test]
+fn lease_renewal_passes_through_the_raft_log() {
+    let server = Server::start(1, &[]);
+    let log_index = || {
+        let status = server.post("maintenance/status", &json!({}));
+        let index = status["raftIndex"].as_str().unwrap();
+        index.parse::<u64>().unwrap()
+    };
+    let mut etcd = connect(&server);
+    let (_, lease) = etcd.acquire(&first()).unwrap();
+    let before = log_index();
+    for _ in 0..10 {
+        etcd.renew(lease).unwrap();
+    }
+    assert!(log_index() >= before + 10);
+}
+
 #[test]
 fn renewing_an_expired_or_superseded_lease_fails_as_lost() {
     let server = Server::start(1, &[]);
