@@ -154,7 +154,8 @@ impl Fencing {
     }
 
     /// Records the result of a fence device's job. Returns the stores that were waiting for it,
-    /// each with the revision that its record had when the job began.
+    /// each with the revision that its record had when the job began. It returns none if the device
+    /// has meanwhile reported a connected node as off, because its result then proves nothing.
     pub(crate) fn power_job_ended(
         &mut self,
         now: Duration,
@@ -212,7 +213,7 @@ impl Fencing {
         let mut ended = std::mem::replace(device.attempt(action), next);
         ended
             .record_revisions
-            .retain(|store, _| ended.waiting_stores.contains(store));
+            .retain(|store, _| !device.misreports_power && ended.waiting_stores.contains(store));
         ended.record_revisions
     }
 
@@ -281,5 +282,18 @@ mod tests {
             );
             assert!(!fencing.is_confirmed_off(NOW, "node1", "r1"));
         }
+    }
+
+    #[test]
+    fn fence_confirmation_is_ignored_if_the_device_misreports_while_it_runs() {
+        let mut fencing = Fencing::default();
+        fencing.note_record_revision(&"r0".into(), Revision(1));
+        fencing.request_power_action(NOW, "node1", PowerAction::ConfirmOff, &"r0".into());
+        assert_eq!(fencing.due_jobs(NOW).len(), 1);
+        let misreport = Ok(Output::Power(Power::Off));
+        fencing.power_job_ended(NOW, "node1", PowerAction::Test, true, &misreport);
+        let off = Ok(Output::Fenced(String::new()));
+        let waiting = fencing.power_job_ended(NOW, "node1", PowerAction::ConfirmOff, true, &off);
+        assert_eq!(waiting, RecordRevisions::new());
     }
 }
