@@ -98,7 +98,12 @@ impl Node {
 
     fn stored(&self, store: impl FnOnce(&GuardFiles) -> io::Result<()>) -> Performed<()> {
         let files = self.guard_files();
-        self.tidy(|| store(&files))?.map_err(|e| {
+        let minors = self.running_minors();
+        let update = || {
+            files.remove_inherited_links(&minors)?;
+            store(&files)
+        };
+        self.tidy(update)?.map_err(|e| {
             failed(format!(
                 "cannot update the records in {} that protect the replicas from a wrong resync: {e}",
                 files.state_dir.display()

@@ -17,6 +17,7 @@
 mod transitions;
 mod unjudged;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::net::IpAddr;
@@ -100,6 +101,27 @@ impl GuardFiles {
             match std::os::unix::fs::symlink(self.state_dir.join(file), link) {
                 Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(e),
                 _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the links that another resource has left for `minors`, which the kernel must have
+    /// confirmed as this resource's. Such a link would hide this resource's records from the
+    /// usermode helper.
+    pub(crate) fn remove_inherited_links(&self, minors: &BTreeSet<u32>) -> io::Result<()> {
+        let resource = self.resource_name();
+        for dir in [AHEAD_DIR, damage::DIR, unjudged::UNJUDGED_VERIFY_DIR] {
+            for minor in minors {
+                let link = runtime::resolve(dir).join(format!("minor-{minor}"));
+                let is_inherited = fs::read_link(&link)
+                    .is_ok_and(|record| !record.parent().is_some_and(|it| it.ends_with(&resource)));
+                if is_inherited
+                    && let Err(e) = fs::remove_file(link)
+                    && e.kind() != io::ErrorKind::NotFound
+                {
+                    return Err(e);
+                }
             }
         }
         Ok(())

@@ -68,7 +68,10 @@ impl Node {
     pub(super) fn attach(&self, deadline: Duration) -> Performed {
         self.publish_guards()?;
         let operations = self.conf.attach(&self.family()?).map_err(failed)?;
-        self.run_all(&operations, deadline)
+        let done = self.run_all(&operations, deadline)?;
+        // The links that a minor's previous resource has left are replaced only once the minor exists.
+        self.publish_guards()?;
+        Ok(done)
     }
 
     pub(in crate::node) fn run_all(

@@ -16,7 +16,7 @@ use crate::state::lock::Working;
 
 /// The runtime directory with links for each resource in which an online verify has begun a segment
 /// (a range of blocks), and has not yet judged the differences in it.
-const UNJUDGED_VERIFY_DIR: &str = runtime_path!("unjudged");
+pub(super) const UNJUDGED_VERIFY_DIR: &str = runtime_path!("unjudged");
 
 impl GuardFiles {
     /// Marks that an online verify is comparing a range of blocks. If its process dies before it
