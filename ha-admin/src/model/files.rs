@@ -32,6 +32,12 @@ impl fmt::Debug for Files {
     }
 }
 
+/// Whether a file of DRBD's configuration has more than comments.
+pub(crate) fn has_settings(text: &str) -> bool {
+    let mut lines = text.lines().map(str::trim);
+    lines.any(|line| !line.is_empty() && !line.starts_with('#'))
+}
+
 pub(crate) fn invalid_drbd_conf(error: drbd_conf::Error) -> Error {
     Error::new(ErrorKind::DrbdConf, error.to_string())
 }

@@ -13,7 +13,7 @@ use ha_failover::{Code, Finding, Result};
 use crate::action::Action;
 use crate::action::new_store::{Initialize, Zero, Zeroed};
 use crate::base::error::usage;
-use crate::model::files::Files;
+use crate::model::files::{Files, has_settings};
 use crate::plan::Plan;
 use crate::planners::change::{Activation, Change};
 use crate::planners::disk::{self, Disks};
@@ -83,7 +83,8 @@ impl Create {
             .nodes
             .iter()
             .map(|node| &node.config.files)
-            .find(|files| self.generated(files).is_some());
+            // `remove-store` leaves the file's comments if an `include` names it.
+            .find(|files| self.generated(files).is_some_and(|it| has_settings(it)));
         let (minor, port) = unused_minor_and_port(survey);
         let mut choices = Choices {
             minor,

@@ -8,7 +8,7 @@ use toml_edit::Item;
 
 use crate::action::Action;
 use crate::model::container_tables::is_named;
-use crate::model::files::Files;
+use crate::model::files::{Files, has_settings};
 use crate::model::named::backup_settings;
 use crate::model::units::backup_timers;
 use crate::plan::Plan;
@@ -282,10 +282,7 @@ fn remove_from(files: &mut Files, name: &str) -> Result<()> {
     // A file with nothing but comments goes too, unless an `include` names it exactly.
     let mut without = files.clone();
     let text = without.drbd.remove(&path).unwrap_or_default();
-    let is_empty = text
-        .lines()
-        .all(|line| line.trim().is_empty() || line.trim().starts_with('#'));
-    if is_empty && without.drbd_config().is_ok() {
+    if !has_settings(&text) && without.drbd_config().is_ok() {
         *files = without;
     }
     Ok(())
