@@ -1,8 +1,10 @@
 //! Updates the records by which a node refuses a resync: for DRBD's handler, and for the steps of an operation.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -84,8 +86,13 @@ pub fn on_event(
 impl Node {
     fn guard_files(&self) -> GuardFiles {
         // drbd.conf may be broken, or name other minors than the kernel has.
-        let mut minors = self.running_minors();
-        minors.extend(self.conf.facts.volumes.values().map(|volume| volume.minor));
+        let snapshot = self.snapshot();
+        let running = snapshot.iter().flatten().flat_map(|it| it.volumes.values());
+        let mut minors = BTreeSet::from_iter(running.map(|volume| volume.minor));
+        // A minor that exists, but not in this resource, belongs to another one. These records must not decide its resyncs.
+        let is_free = |minor: &u32| !Path::new(&format!("/sys/block/drbd{minor}")).exists();
+        let configured = self.conf.facts.volumes.values().map(|volume| volume.minor);
+        minors.extend(configured.filter(|minor| snapshot.is_err() || is_free(minor)));
         GuardFiles {
             state_dir: self.state.path().to_owned(),
             drbd_names: crate::state::resync_markers::drbd_object_names(

@@ -93,6 +93,20 @@ impl GuardFiles {
         self.drbd_names.iter().map(|name| dir.join(name)).collect()
     }
 
+    /// Whether `link` exists and leads to a record of this resource. Another resource may have left
+    /// a link for one of this resource's minors.
+    fn owns(&self, link: &Path) -> bool {
+        let state_dir = |record: PathBuf| Some(record.parent()?.file_name()?.to_owned());
+        let linked = fs::read_link(link).ok().and_then(state_dir);
+        linked.is_some() && linked.as_deref() == self.state_dir.file_name()
+    }
+
+    fn own_links(&self, dir: &str) -> Vec<PathBuf> {
+        let mut links = self.helper_link_paths(dir);
+        links.retain(|link| self.owns(link));
+        links
+    }
+
     /// Creates a link in `dir` to the record `file` for each of the resource's DRBD names.
     fn create_helper_links(&self, dir: &str, file: &str) -> io::Result<()> {
         for link in self.helper_link_paths(dir) {
@@ -110,13 +124,11 @@ impl GuardFiles {
     /// confirmed as this resource's. Such a link would hide this resource's records from the
     /// usermode helper.
     pub(crate) fn remove_inherited_links(&self, minors: &BTreeSet<u32>) -> io::Result<()> {
-        let resource = self.resource_name();
         for dir in [AHEAD_DIR, damage::DIR, unjudged::UNJUDGED_VERIFY_DIR] {
             for minor in minors {
                 let link = runtime::resolve(dir).join(format!("minor-{minor}"));
-                let is_inherited = fs::read_link(&link)
-                    .is_ok_and(|record| !record.parent().is_some_and(|it| it.ends_with(&resource)));
-                if is_inherited
+                if link.is_symlink()
+                    && !self.owns(&link)
                     && let Err(e) = fs::remove_file(link)
                     && e.kind() != io::ErrorKind::NotFound
                 {
@@ -135,8 +147,8 @@ impl GuardFiles {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
             Err(e) => return Err(e),
         }
-        for link in self.helper_link_paths(dir) {
-            // The link may not exist, so an error is ignored.
+        for link in self.own_links(dir) {
+            // Another process may have removed the link, so an error is ignored.
             let _ = fs::remove_file(link);
         }
         Ok(())
@@ -173,10 +185,7 @@ impl GuardFiles {
     }
 
     fn read_records(&self) -> Guards {
-        let is_linked = self
-            .helper_link_paths(AHEAD_DIR)
-            .iter()
-            .any(|link| link.is_symlink());
+        let is_linked = !self.own_links(AHEAD_DIR).is_empty();
         let lead = match read_json::<UnreplicatedWritesRecord>(&self.state_dir.join(AHEAD_FILE)) {
             Ok(Some(record)) if record.diverged.is_some() => UnreplicatedWrites::Diverged,
             Ok(None) if !is_linked => UnreplicatedWrites::None,

@@ -28,8 +28,8 @@ impl GuardFiles {
 
     /// Removes the mark of an unjudged verify segment.
     pub(crate) fn clear_unjudged_verify_mark(&self) {
-        for link in self.helper_link_paths(UNJUDGED_VERIFY_DIR) {
-            // The link may not exist, so an error is ignored.
+        for link in self.own_links(UNJUDGED_VERIFY_DIR) {
+            // Another process may have removed the link, so an error is ignored.
             let _ = fs::remove_file(link);
         }
     }
