@@ -713,6 +713,19 @@ fn a_connected_peer_whose_status_is_late_is_reported_only_if_that_lasts() {
 }
 
 #[test]
+fn a_connected_peer_whose_agent_would_not_act_is_reported_only_if_that_lasts() {
+    let (well, mut refuses) = (state("well"), state("agent-not-able"));
+    let own = reported(&[(&well, 70), (&refuses, 10), (&well, 10)]);
+    assert_eq!(events(&own), ["degraded", "well"]);
+    // The same problem of node1, as its peer sees it.
+    refuses.stores[0].facts.as_mut().unwrap().node = "node2".into();
+    for (seconds, wanted) in [(10, vec![]), (40, vec!["degraded", "well"])] {
+        let all = reported(&[(&well, 70), (&refuses, seconds), (&well, 10)]);
+        assert_eq!(events(&all), wanted);
+    }
+}
+
+#[test]
 fn a_healthy_store_whose_active_node_becomes_known_is_not_reported() {
     let mut early = state("well");
     early.stores[0].overview.nodes.clear();

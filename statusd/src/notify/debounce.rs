@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use ha_failover::Code;
 use ha_failover::status::Problem;
 use ha_failover::watch::{Operation, Snapshot, Store};
 
@@ -171,7 +172,7 @@ impl Tracker {
             && !cooled(&self.first_seen);
         // A peer's status may lag behind its connection, as after a pause.
         let lacks_status = store.overview.nodes.values().any(|it| it.unknown.is_some());
-        let is_catching_up = (was_critical || lacks_status)
+        let is_catching_up = (was_critical || lacks_status || only_a_peer_refuses(store))
             && severity == Severity::Warning
             && !moved
             && drbd.is_some_and(|drbd| drbd.connected())
@@ -197,6 +198,16 @@ impl Tracker {
         self.owner = active.or(self.owner.take());
         events
     }
+}
+
+/// Whether the only problem is that another node's agent would not act. That node is sampled only every 5 to 10 s, so a
+/// refusal that lasts for a moment after a reconnect can appear to last that long.
+fn only_a_peer_refuses(store: &Store) -> bool {
+    let me = store.facts.as_ref().map(|facts| &facts.node);
+    let is_refusal_of_peer =
+        |it: &Problem| it.code == Some(Code::AgentRefuses) && it.node.as_ref() != me;
+    let problems = store.overview.degradations();
+    !problems.is_empty() && problems.iter().all(is_refusal_of_peer)
 }
 
 /// Decides what is reported, and when.
