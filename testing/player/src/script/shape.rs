@@ -128,7 +128,8 @@ impl Shape {
         cluster.start_root_ssh_on(node);
         cluster.sh(node, "mkdir -p /etc/ssh; cp /run/ssh/sshd_config /etc/ssh/");
         if self == Self::Blank {
-            cluster.sh(node, &format!("rm /etc/drbd.conf {PLACEMENT_FILE}"));
+            let files = format!("/etc/drbd.conf {PLACEMENT_FILE} /etc/subuid /etc/subgid");
+            cluster.sh(node, &format!("rm {files}"));
         }
     }
 }

@@ -17,6 +17,9 @@ state=/var/lib/ha-failover; [ ! -f $state/image ] || { /sbin/modprobe loop; /bin
 mkdir -p /run/rootfs; cd /run/rootfs; mkdir -p bin sbin dev proc sys tmp etc
 cp /bin/busybox bin/; ln -sf ../bin/busybox sbin/init; ln -sf busybox bin/sh";
 
+/// The range that `check-machines` advises. Nodes share the host's programs, and if `uidmap` is among them, root needs one.
+const SUBORDINATE_IDS: &str = "root:1000000:65536\n";
+
 /// Running nodes. Dropped during a panic, it prints their logs.
 #[derive(Debug)]
 pub struct Cluster {
@@ -264,6 +267,8 @@ impl Cluster {
         for (path, text, mode) in [
             ("/etc/drbd.conf", drbd_conf, 0o600),
             (PLACEMENT_FILE, placement, 0o644),
+            ("/etc/subuid", SUBORDINATE_IDS, 0o644),
+            ("/etc/subgid", SUBORDINATE_IDS, 0o644),
             ("/run/app.config", CONFIG, 0o644),
             ("/run/rootfs/etc/inittab", INITTAB, 0o644),
             ("/run/rootfs/rc", RC, 0o644),
