@@ -128,7 +128,7 @@ impl Node {
         look: &HostSnapshot,
         grace: Duration,
     ) -> bool {
-        let markers = Marker::parse_from_paths(&look.words, &self.objects(drbd));
+        let markers = Marker::parse_from_paths(&look.helper_reports, &self.objects(drbd));
         if markers.is_empty() || !self.needs_confirmation(drbd) {
             return false;
         }

@@ -5,7 +5,7 @@ mod reader;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
@@ -19,8 +19,9 @@ use ha_container::users::{Owner, User};
 use super::host_snapshot::{HostSnapshot, seen};
 use super::idle_cache::IdleCache;
 use super::mounts::Mounts;
+use super::state_files::{minors_of, report_paths};
 use super::timed_call::OPERATION_DUMP_TIMEOUT;
-use super::{CURRENT_DIR, Node, adjust, conf, confirmation};
+use super::{CURRENT_DIR, Node, SPLIT_BRAIN_DIR, adjust, conf, confirmation};
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::threads;
 use crate::model::facts::{
@@ -232,20 +233,22 @@ impl Node {
         if hung.is_none() && (quiet.is_none() || !drbd.as_ref().is_some_and(Drbd::attached)) {
             facts.whole_disks = self.whole_disks();
         }
-        let left = |words: Vec<PathBuf>| {
-            let words = words.into_iter().filter(|word| look.words.contains(word));
-            words.filter_map(|word| bounded_read::read_to_string(word, Limit::STATE).ok())
+        let names = self.names_for_helper(Some(&minors_of(drbd.as_ref())));
+        let existing_reports = |dir| {
+            let paths = report_paths(dir, &names).into_iter();
+            paths.filter(|path| look.helper_reports.contains(path))
+        };
+        let read_reports = |dir| {
+            existing_reports(dir)
+                .filter_map(|path| bounded_read::read_to_string(path, Limit::STATE).ok())
         };
         // Of a resync to this node, in this boot, since which none has begun.
-        facts.resync_ended = left(self.handler_reports(CURRENT_DIR)).max();
+        facts.resync_ended = read_reports(CURRENT_DIR).max();
         let received = running.and_then(|it| super::drbd::received(it, &facts.boot_id));
         let counts = received.zip(facts.ledger.received_count_in_boot(&facts.boot_id));
         facts.received_writes = counts.is_some_and(|(now, then)| now.has_writes_since(then));
         // The links spare most calls a look into the state directory.
-        let is_linked = |dir| {
-            let links = self.handler_reports(dir);
-            links.iter().any(|link| look.words.contains(link))
-        };
+        let is_linked = |dir| existing_reports(dir).next().is_some();
         if is_linked(crate::state::damage::DIR) {
             facts.damage_verdict = self.damage();
             facts.damaged = facts.damage_verdict.as_ref().map(|it| it.since.clone());
@@ -255,7 +258,7 @@ impl Node {
         facts.split_brain = match &drbd {
             // DRBD calls the nodes connected while its handler refuses the resync.
             Some(drbd) if drbd.connected() => (!drbd.settled()).then(recorded).flatten(),
-            _ => left(self.split_brain_reports()).next().or_else(recorded),
+            _ => read_reports(SPLIT_BRAIN_DIR).next().or_else(recorded),
         };
         match inside {
             Some(inside) => {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::net::IpAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -85,29 +84,22 @@ pub fn on_event(
 
 impl Node {
     fn guard_files(&self) -> GuardFiles {
-        // drbd.conf may be broken, or name other minors than the kernel has.
-        let snapshot = self.snapshot();
-        let running = snapshot.iter().flatten().flat_map(|it| it.volumes.values());
-        let mut minors = BTreeSet::from_iter(running.map(|volume| volume.minor));
-        // A minor that exists, but not in this resource, belongs to another one. These records must not decide its resyncs.
-        let is_free = |minor: &u32| !Path::new(&format!("/sys/block/drbd{minor}")).exists();
-        let configured = self.conf.facts.volumes.values().map(|volume| volume.minor);
-        minors.extend(configured.filter(|minor| snapshot.is_err() || is_free(minor)));
+        self.guard_files_of(self.running_minors().as_ref())
+    }
+
+    fn guard_files_of(&self, running_minors: Option<&BTreeSet<u32>>) -> GuardFiles {
         GuardFiles {
             state_dir: self.state.path().to_owned(),
-            drbd_names: crate::state::resync_markers::drbd_object_names(
-                &self.resource.name,
-                minors.into_iter(),
-            ),
+            drbd_names: self.names_for_helper(running_minors),
             peer: None,
         }
     }
 
     fn stored(&self, store: impl FnOnce(&GuardFiles) -> io::Result<()>) -> Performed<()> {
-        let files = self.guard_files();
         let minors = self.running_minors();
+        let files = self.guard_files_of(minors.as_ref());
         let update = || {
-            files.remove_inherited_links(&minors)?;
+            files.remove_inherited_links(&minors.unwrap_or_default())?;
             store(&files)
         };
         self.tidy(update)?.map_err(|e| {

@@ -39,8 +39,8 @@ pub(super) struct HostSnapshot {
     pub(super) maintenance: Option<Maintenance>,
     pub(super) interrupted_change: Option<String>,
     pub(super) missing_programs: Vec<String>,
-    /// The words that the kernel's handlers have left.
-    pub(super) words: BTreeSet<PathBuf>,
+    /// The files that DRBD's helper has left in the runtime directory.
+    pub(super) helper_reports: BTreeSet<PathBuf>,
     /// The block devices of this machine and their sizes in KiB.
     disks: BTreeMap<String, u64>,
     pub(super) quiet: IdleCache,
@@ -126,7 +126,7 @@ impl HostSnapshot {
             links: seen(&mut unseen, UnseenKind::Interfaces, links.map(Some)),
             maintenance: seen(&mut unseen, UnseenKind::Maintenance, maintenance),
             interrupted_change: crate::state::change::interrupted(&node.local.state_dir),
-            words: [
+            helper_reports: [
                 CURRENT_DIR,
                 SPLIT_BRAIN_DIR,
                 crate::state::guards::AHEAD_DIR,

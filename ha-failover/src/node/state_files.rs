@@ -8,7 +8,7 @@ use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::runtime;
 use crate::exec::journal::{self, HistoryEntry, Journal};
 use crate::exec::world::{Failure, World};
-use crate::model::facts::{Disk, Facts};
+use crate::model::facts::{Disk, Drbd, Facts};
 use crate::model::ownership;
 use crate::placement::{self, Local};
 use crate::state::guards::GuardEvent;
@@ -17,6 +17,17 @@ use crate::state::ledger::{Ledger, StateDir, read_json, write_json};
 use crate::state::resync_markers;
 
 const TIMINGS: &str = "timings.json";
+
+pub(super) fn minors_of(drbd: Option<&Drbd>) -> BTreeSet<u32> {
+    let volumes = drbd.iter().flat_map(|drbd| drbd.volumes.values());
+    volumes.map(|volume| volume.minor).collect()
+}
+
+/// The file of each of a resource's `names` in the runtime directory `dir`.
+pub(super) fn report_paths(dir: &str, names: &[String]) -> Vec<PathBuf> {
+    let dir = runtime::resolve(dir);
+    names.iter().map(|name| dir.join(name)).collect()
+}
 
 impl Node {
     /// Records what facts say about the local data and its owner, if that is new.
@@ -133,7 +144,6 @@ impl Node {
             .map_err(abandoned)?
     }
 
-    /// The names that the handler may have used: DRBD 8.4 names the minor, 9 the resource.
     pub(super) fn split_brain_reports(&self) -> Vec<PathBuf> {
         self.handler_reports(SPLIT_BRAIN_DIR)
     }
@@ -142,29 +152,41 @@ impl Node {
     /// resource since, or this node may have been without it, so nothing shows whether its data is
     /// still up to date.
     pub(super) fn forget_resync(&self) -> std::result::Result<(), Failure> {
+        let reports = self.handler_reports(CURRENT_DIR);
         self.tidy(|| {
-            for report in self.handler_reports(CURRENT_DIR) {
+            for report in reports {
                 // It may not exist.
                 let _ = std::fs::remove_file(report);
             }
         })
     }
 
+    /// The files in `dir` that DRBD's helper may have written about this resource.
     pub(super) fn handler_reports(&self, dir: &str) -> Vec<PathBuf> {
-        let dir = runtime::resolve(dir);
-        let minors = match self.conf.facts.problem {
-            Some(_) => self.running_minors(),
-            None => self.conf.facts.volumes.values().map(|v| v.minor).collect(),
-        };
-        let objects = resync_markers::drbd_object_names(&self.resource.name, minors.into_iter());
-        objects.iter().map(|object| dir.join(object)).collect()
+        let names = self.names_for_helper(self.running_minors().as_ref());
+        report_paths(dir, &names)
     }
 
-    /// The minors that the kernel has for the resource; none if it cannot be asked.
-    pub(super) fn running_minors(&self) -> BTreeSet<u32> {
-        let drbd = self.snapshot().ok().flatten();
-        let volumes = drbd.iter().flat_map(|drbd| drbd.volumes.values());
-        volumes.map(|volume| volume.minor).collect()
+    /// The names by which DRBD calls its helper for this resource: DRBD 8.4 names the minor, 9 the resource.
+    ///
+    /// drbd.conf may be broken, or name other minors than the kernel has. A minor that exists, but is not among
+    /// `running_minors`, belongs to another resource, whose reports and records must not be mixed up with these.
+    pub(super) fn names_for_helper(&self, running_minors: Option<&BTreeSet<u32>>) -> Vec<String> {
+        let is_free = |minor: u32| !Path::new(&format!("/sys/block/drbd{minor}")).exists();
+        let mut minors = running_minors.cloned().unwrap_or_default();
+        for volume in self.conf.facts.volumes.values() {
+            if !minors.contains(&volume.minor)
+                && (running_minors.is_none() || is_free(volume.minor))
+            {
+                minors.insert(volume.minor);
+            }
+        }
+        resync_markers::drbd_object_names(&self.resource.name, minors.into_iter())
+    }
+
+    /// The minors that the kernel has for the resource; `None` if it cannot be asked.
+    pub(super) fn running_minors(&self) -> Option<BTreeSet<u32>> {
+        Some(minors_of(self.snapshot().ok()?.as_ref()))
     }
 
     /// This node's ledger.
