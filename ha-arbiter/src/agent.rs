@@ -56,7 +56,7 @@ pub struct Config {
     /// How long stopping the service may take: an owner starts to stop this long before its lease
     /// ends.
     pub stop: Duration,
-    /// The time between two renewals, and between two readings of the record.
+    /// The time between two renewals, and between two reads of the record.
     pub renew: Duration,
     /// The timeout of a request to the engine.
     #[doc(alias = "timeout")]
@@ -80,11 +80,11 @@ impl Config {
     pub fn check(&self) -> Result<()> {
         let config_error =
             |why: String| Err(Error::new(ErrorKind::Config, "failover timeouts", why));
-        let needed = 2 * (self.renew + self.patience) + self.stop + self.margin;
-        if needed >= self.lease {
+        let min_lease = 2 * (self.renew + self.patience) + self.stop + self.margin;
+        if min_lease >= self.lease {
             return config_error(format!(
                 "a lease of {:?} is too short: two renewals, {:?} each including the timeout, {:?} to step down and a \
-                 margin of {:?} need more than {needed:?}",
+                 margin of {:?} need more than {min_lease:?}",
                 self.lease,
                 self.renew + self.patience,
                 self.stop,
@@ -92,12 +92,14 @@ impl Config {
             ));
         }
         match self.notices_loss {
-            Some(loss) if loss + self.renew + self.stop + self.margin >= self.lease => {
+            Some(loss_detection_time)
+                if loss_detection_time + self.renew + self.stop + self.margin >= self.lease =>
+            {
                 config_error(format!(
-                    "DRBD detects a failed link only after {loss:?}: too late for a lease of {:?}; lower ping-int or \
+                    "DRBD detects a failed link only after {loss_detection_time:?}: too late for a lease of {:?}; lower ping-int or \
                      ping-timeout, use a lease of more than {:?}, or let the owner stop when etcd is unreachable",
                     self.lease,
-                    loss + self.renew + self.stop + self.margin
+                    loss_detection_time + self.renew + self.stop + self.margin
                 ))
             }
             _ => Ok(()),
@@ -121,8 +123,8 @@ impl Config {
 pub struct Drbd {
     /// This node is Primary.
     pub primary: bool,
-    /// The service was started here, and has not been stopped since. The caller must know this,
-    /// because DRBD does not.
+    /// The service was started on this node, and has not been stopped since. The caller must track
+    /// this fact itself, because DRBD does not know it.
     pub serving: bool,
     /// I/O is suspended, because a disconnected peer is not yet recorded as outdated.
     #[doc(alias = "suspended")]
@@ -141,8 +143,8 @@ pub struct Drbd {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket(pub(crate) u64);
 
-/// What the node must do next. It must be done, or abandoned for good, before the next
-/// [`Agent::poll`].
+/// The action that the node must take next. The caller must finish the action, or abandon it for
+/// good, before the next [`Agent::poll`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// There is nothing to do. The reason says what prevents an action, if anything does.
@@ -193,7 +195,7 @@ pub struct Agent {
     record_absent: bool,
     /// The owner's lease, while this process believes that it holds the lease.
     pub(crate) lease: Option<Lease>,
-    /// When the last renewal was sent that the engine has confirmed.
+    /// When this node sent the latest lease renewal that the engine has confirmed.
     pub(crate) confirmed_renewal_at: Duration,
     /// The latest lease renewal that the engine has not confirmed to this process. It is either a
     /// time at which this node was connected to every peer that could take over (rule 5), or the
@@ -221,8 +223,8 @@ pub struct Agent {
     pub(crate) outdated_peers: Nodes,
     /// [`Drbd::losses`] at the last poll. A different value means that a connection was lost since.
     pub(crate) connection_losses_at_last_poll: u64,
-    /// Whether a peer was Primary at the last poll. It starts as `true`, because a new process
-    /// cannot know what was connected before.
+    /// Whether a peer was Primary at the last poll. The initial value is `true`, because a new
+    /// process cannot know whether a Primary was connected before it started.
     pub(crate) saw_primary_peer: bool,
     /// The peers that the record lists as current, or may list once an unanswered request of this
     /// node reaches the engine.
@@ -255,23 +257,24 @@ pub struct Agent {
 impl Agent {
     /// Creates the state machine of node `me`.
     ///
-    /// `renewed` is the last value of [`Agent::renewed`] that an earlier process of this boot has
-    /// stored, so that a running service continues; if there is none, pass zero: then an active
-    /// node steps down. To set up a resource on one node, create the first record ([`Swap::first`],
-    /// [`Engine::acquire`](crate::Engine::acquire)) and pass the time before that.
+    /// `last_renewal_at` is the last value of [`Agent::renewed`] that an earlier process of this
+    /// boot has stored, so that a running service continues; if there is none, pass zero: then an
+    /// active node steps down. To set up a resource on one node, create the first record
+    /// ([`Swap::first`], [`Engine::acquire`](crate::Engine::acquire)) and pass the time before
+    /// that.
     #[must_use]
-    pub fn new(me: Node, setup: Arc<Config>, renewed: Duration) -> Self {
+    pub fn new(me: Node, config: Arc<Config>, last_renewal_at: Duration) -> Self {
         Agent {
             me,
-            possibly_current_peers: setup.nodes.without(me),
-            config: setup,
+            possibly_current_peers: config.nodes.without(me),
+            config,
             tickets_issued: 0,
             pending_request: None,
             last_record: None,
             record_absent: false,
             lease: None,
             confirmed_renewal_at: Duration::ZERO,
-            implied_renewal_at: renewed,
+            implied_renewal_at: last_renewal_at,
             record_read_at: Duration::ZERO,
             lease_expired_revision: None,
             lease_expired_since: Duration::ZERO,
@@ -308,16 +311,18 @@ impl Agent {
     }
 
     /// Changes [`Config::notices_loss`], because DRBD's ping times have changed.
-    pub fn set_notices_loss(&mut self, within: Option<Duration>) {
-        if self.config.notices_loss != within {
-            Arc::make_mut(&mut self.config).notices_loss = within;
+    pub fn set_notices_loss(&mut self, loss_detection_time: Option<Duration>) {
+        if self.config.notices_loss != loss_detection_time {
+            Arc::make_mut(&mut self.config).notices_loss = loss_detection_time;
         }
     }
 
-    /// Reports the disconnected nodes whose disks DRBD has marked as Outdated since this node began to serve, as it
-    /// does when they leave in order. They cannot take over, so rule 5 needs no connection to them.
+    /// Reports the disconnected nodes whose disks DRBD has marked as Outdated since this node began
+    /// to serve, as DRBD does when a node shuts down cleanly. Those nodes cannot take over, so rule
+    /// 5 needs no connection to them.
     ///
-    /// It has no effect with more than two nodes, where a third one could resync them.
+    /// The report has no effect with more than two nodes, where a third node could resync an
+    /// Outdated one.
     pub fn set_outdated(&mut self, nodes: Nodes) {
         self.outdated_peers = if self.has_two_nodes() {
             nodes
@@ -332,11 +337,11 @@ impl Agent {
         self.last_record.as_ref()
     }
 
-    /// Requests a switchover to `to`. [`Agent::poll`] then stops the service and hands over, or
-    /// says why not.
+    /// Requests a switchover to `target`. [`Agent::poll`] then stops the service and records
+    /// `target` as owner, or returns the reason why it cannot.
     #[doc(alias = "switchover")]
-    pub fn hand_over(&mut self, to: Node) {
-        self.switchover_target = Some(to);
+    pub fn hand_over(&mut self, target: Node) {
+        self.switchover_target = Some(target);
     }
 
     /// Aborts a switchover, because the service cannot be stopped. A change of owner that was
@@ -345,8 +350,9 @@ impl Agent {
         self.switchover_target = None;
     }
 
-    /// Reports that fencing of `node` was confirmed, after the record had been read in `revision`. The node's own
-    /// word that it has stopped answering clients counts too, because it must change the record to start again.
+    /// Reports that fencing of `node` was confirmed after the record had been read at `revision`. A
+    /// report by `node` itself that it has stopped answering clients also counts as fencing,
+    /// because that node must change the record before it can serve again.
     ///
     /// The evidence expires when another node changes the record: `node` may have started again.
     /// See also [`Agent::handled`].
@@ -354,7 +360,7 @@ impl Agent {
     pub fn proved_off(&mut self, node: Node, revision: Revision) {
         if self
             .last_record
-            .is_some_and(|seen| seen.revision == revision)
+            .is_some_and(|last_record| last_record.revision == revision)
         {
             if self.fencing_evidence_revision != revision {
                 self.fenced_nodes = Nodes::NONE;
@@ -364,15 +370,15 @@ impl Agent {
         }
     }
 
-    /// Reports what the [`Helper`](crate::Helper) on this node has asked the engine, and the
-    /// answer.
+    /// Reports a request that the fence-peer handler ([`Helper`](crate::Helper)) on this node has
+    /// sent to the engine, and the engine's answer.
     ///
     /// If the helper has changed the record, no other node has done so in between, and fencing
     /// evidence stays valid. Without this call the peer is fenced a second time after the
     /// promotion.
     pub fn handled(&mut self, request: &Request, answer: Answer) {
-        if let (Request::MarkOutdated(swap), Answer::Seen(Some(seen))) = (request, answer) {
-            self.carry_fencing_evidence_over(swap, seen.revision);
+        if let (Request::MarkOutdated(swap), Answer::Seen(Some(new_record))) = (request, answer) {
+            self.carry_fencing_evidence_over(swap, new_record.revision);
         }
     }
 
@@ -402,44 +408,44 @@ impl Agent {
         now < self.startup_confirmation_deadline && now >= self.until()
     }
 
-    /// Decides what to do at `now`.
+    /// Decides which action this node must take at `now`, given DRBD's state.
     pub fn poll(&mut self, now: Duration, drbd: &Drbd) -> Action {
         self.track_connections(now, drbd);
-        let seen = match self.record_to_act_on(now, drbd.primary, !drbd.clean.is_empty()) {
-            Ok(seen) => seen,
+        let last_record = match self.record_to_act_on(now, drbd.primary, !drbd.clean.is_empty()) {
+            Ok(last_record) => last_record,
             Err(action) => return action,
         };
         let has_unused_response = std::mem::take(&mut self.has_unused_response);
-        let next = if seen.record.owner == self.me {
-            self.poll_as_owner(now, drbd, &seen, has_unused_response)
+        let next_action = if last_record.record.owner == self.me {
+            self.poll_as_owner(now, drbd, &last_record, has_unused_response)
         } else {
-            self.poll_as_standby(now, drbd, &seen, has_unused_response)
+            self.poll_as_standby(now, drbd, &last_record, has_unused_response)
         };
-        next.unwrap_or_else(|why| Action::Wait(Some(why)))
+        next_action.unwrap_or_else(|why| Action::Wait(Some(why)))
     }
 
-    /// Replaces [`poll`](Self::poll) while DRBD's state cannot be read. It reads the record, and
-    /// keeps the lease if the node was `primary` when last seen. It never changes the owner or the
-    /// current nodes, and rule 5 does not apply.
-    pub fn poll_without_drbd(&mut self, now: Duration, primary: bool) -> Action {
-        let seen = match self.record_to_act_on(now, primary, true) {
-            Ok(seen) => seen,
+    /// Replaces [`poll`](Self::poll) while DRBD's state cannot be read. The agent then only reads
+    /// the record, and keeps the lease if the node was Primary when its state was last read. The
+    /// agent changes neither the owner nor the current nodes, and rule 5 does not apply.
+    pub fn poll_without_drbd(&mut self, now: Duration, was_primary: bool) -> Action {
+        let last_record = match self.record_to_act_on(now, was_primary, true) {
+            Ok(last_record) => last_record,
             Err(action) => return action,
         };
         let renewal_due_at = self.next_request_due_at(self.confirmed_renewal_at, self.config.renew);
         // Hold back the next request briefly, because DRBD's state may soon be readable again. A
         // new request would discard the engine's last response before `poll` could act on it.
-        let may_wait =
-            self.has_unused_response && (!primary || self.has_time_for_request_before_renewal(now));
-        if may_wait && now < self.last_response_at + self.config.renew / 2 {
+        let may_delay_request = self.has_unused_response
+            && (!was_primary || self.has_time_for_request_before_renewal(now));
+        if may_delay_request && now < self.last_response_at + self.config.renew / 2 {
             return Action::Wait(None);
         }
         match self.lease {
-            None if primary => self.start_request(
+            None if was_primary => self.start_request(
                 now,
-                Request::Acquire(seen.swap_to_reacquire(self.config.lease)),
+                Request::Acquire(last_record.swap_to_reacquire(self.config.lease)),
             ),
-            Some(lease) if primary && now >= renewal_due_at => {
+            Some(lease) if was_primary && now >= renewal_due_at => {
                 self.start_request(now, Request::Renew(lease))
             }
             _ if now >= self.next_request_due_at(self.record_read_at, self.config.renew) => {
@@ -454,12 +460,12 @@ impl Agent {
     fn record_to_act_on(
         &mut self,
         now: Duration,
-        primary: bool,
-        has_data: bool,
+        is_primary: bool,
+        any_disk_is_clean: bool,
     ) -> Result<VersionedRecord, Action> {
         self.renewal_postponed = false;
-        if primary {
-            self.may_stay_primary(now, has_data)
+        if is_primary {
+            self.may_stay_primary(now, any_disk_is_clean)
                 .map_err(Action::LetGo)?;
         }
         if let Some(pending_request) = self.pending_request {
@@ -470,7 +476,7 @@ impl Agent {
             self.abandon_request(&pending_request.request);
         }
         match self.last_record {
-            Some(seen) => Ok(seen),
+            Some(last_record) => Ok(last_record),
             None if self.record_absent
                 && now < self.next_request_due_at(self.record_read_at, self.config.renew) =>
             {
@@ -493,14 +499,18 @@ impl Agent {
         self.pending_request = None;
         self.last_response_at = now;
         self.has_unused_response = match (pending_request.request, answer) {
-            (Request::Observe, Answer::Seen(Some(seen))) => seen.record.owner != self.me,
+            (Request::Observe, Answer::Seen(Some(new_record))) => {
+                new_record.record.owner != self.me
+            }
             (Request::MarkOutdated(_), Answer::Seen(_)) => true,
             (_, answer) => matches!(answer, Answer::Renewed | Answer::Acquired(..)),
         };
         match (pending_request.request, answer) {
-            (Request::Observe, Answer::Seen(seen)) => self.handle_record_read(now, seen),
-            (Request::Acquire(swap), Answer::Acquired(seen, lease)) => {
-                self.handle_own_swap(now, &swap, seen);
+            (Request::Observe, Answer::Seen(new_record)) => {
+                self.handle_record_read(now, new_record)
+            }
+            (Request::Acquire(swap), Answer::Acquired(new_record, lease)) => {
+                self.handle_own_swap(now, &swap, new_record);
                 self.lease = Some(lease);
                 self.confirmed_renewal_at = pending_request.sent_at;
                 self.takeover_wait_started_at = now;
@@ -511,16 +521,16 @@ impl Agent {
             (Request::Renew(_), Answer::Renewed) => {
                 self.confirmed_renewal_at = pending_request.sent_at
             }
-            (Request::Release(swap), Answer::Seen(Some(seen))) => {
-                self.handle_own_swap(now, &swap, seen);
+            (Request::Release(swap), Answer::Seen(Some(new_record))) => {
+                self.handle_own_swap(now, &swap, new_record);
                 (self.lease, self.switchover_target, self.fenced_nodes) = (None, None, Nodes::NONE);
             }
-            (Request::MarkOutdated(swap), Answer::Seen(Some(seen))) => {
-                self.handle_own_swap(now, &swap, seen);
+            (Request::MarkOutdated(swap), Answer::Seen(Some(new_record))) => {
+                self.handle_own_swap(now, &swap, new_record);
                 self.just_written_current_nodes = Some(swap.record.current);
             }
-            (Request::MarkCurrent(swap), Answer::Seen(Some(seen))) => {
-                self.handle_own_swap(now, &swap, seen);
+            (Request::MarkCurrent(swap), Answer::Seen(Some(new_record))) => {
+                self.handle_own_swap(now, &swap, new_record);
                 // A node that is current again has restarted, so its fencing evidence is void.
                 self.fenced_nodes = self.fenced_nodes.but(swap.record.current);
             }
@@ -569,45 +579,48 @@ impl Agent {
         Action::Ask(ticket, request)
     }
 
-    fn handle_record_read(&mut self, now: Duration, seen: Option<VersionedRecord>) {
-        self.remember_record(now, seen);
-        if seen.is_none_or(|seen| seen.revision != self.fencing_evidence_revision) {
+    fn handle_record_read(&mut self, now: Duration, new_record: Option<VersionedRecord>) {
+        self.remember_record(now, new_record);
+        if new_record.is_none_or(|new_record| new_record.revision != self.fencing_evidence_revision)
+        {
             self.fenced_nodes = Nodes::NONE;
         }
         // A read only adds to the peers that could take over. It removes none, because an
         // unanswered request that records a peer as current may still reach the engine.
-        if let Some(seen) = seen {
-            self.add_possibly_current_peers(seen.record.current);
+        if let Some(new_record) = new_record {
+            self.add_possibly_current_peers(new_record.record.current);
         }
     }
 
     /// Processes a successful swap of this process. The revision has changed, so no older request
     /// can succeed any more, and only the peers that `swap` names are current.
-    fn handle_own_swap(&mut self, now: Duration, swap: &Swap, seen: VersionedRecord) {
-        self.remember_record(now, Some(seen));
-        self.carry_fencing_evidence_over(swap, seen.revision);
+    fn handle_own_swap(&mut self, now: Duration, swap: &Swap, new_record: VersionedRecord) {
+        self.remember_record(now, Some(new_record));
+        self.carry_fencing_evidence_over(swap, new_record.revision);
         self.possibly_current_peers = swap.record.current.without(self.me);
     }
 
     /// Stores the record that the engine has returned, and drops the state that it contradicts.
-    fn remember_record(&mut self, now: Duration, seen: Option<VersionedRecord>) {
-        let lease_expired_revision = seen.filter(|seen| !seen.held).map(|seen| seen.revision);
+    fn remember_record(&mut self, now: Duration, new_record: Option<VersionedRecord>) {
+        let lease_expired_revision = new_record
+            .filter(|new_record| !new_record.held)
+            .map(|new_record| new_record.revision);
         if self.lease_expired_revision != lease_expired_revision {
             self.lease_expired_revision = lease_expired_revision;
             self.lease_expired_since = now;
         }
-        if seen.is_none_or(|seen| seen.record.owner != self.me) {
+        if new_record.is_none_or(|new_record| new_record.record.owner != self.me) {
             self.lease = None;
         }
         // If the record names another owner, a requested switchover is over, even if the engine's
         // response was lost. Clear its target, so that the switchover does not start again when
         // this node next becomes the owner.
-        if seen.is_some_and(|seen| seen.record.owner != self.me) {
+        if new_record.is_some_and(|new_record| new_record.record.owner != self.me) {
             self.switchover_target = None;
         }
         self.record_read_at = now;
-        self.record_absent = seen.is_none();
-        self.last_record = seen;
+        self.record_absent = new_record.is_none();
+        self.last_record = new_record;
     }
 
     /// Counts `nodes` among the peers that could take over, to which rule 5 requires a connection.
@@ -626,16 +639,18 @@ impl Agent {
         self.saw_primary_peer = !drbd.primaries.is_empty();
         self.connection_losses_at_last_poll = drbd.losses;
         // Rule 5: DRBD refuses a second Primary among connected nodes, so a connection to every
-        // possible successor counts as a renewal. DRBD notices a failed link up to `loss` late, so
-        // the renewal is dated back by that time.
-        if let Some(loss) = self.config.notices_loss
+        // possible successor counts as a renewal. DRBD notices a failed link up to
+        // `loss_detection_time` late, so the renewal is dated back by that time.
+        if let Some(loss_detection_time) = self.config.notices_loss
             && drbd.primary
             && self
                 .possibly_current_peers
                 .but(self.outdated_peers)
                 .is_within(drbd.connected)
         {
-            self.implied_renewal_at = self.implied_renewal_at.max(now.saturating_sub(loss));
+            self.implied_renewal_at = self
+                .implied_renewal_at
+                .max(now.saturating_sub(loss_detection_time));
         }
     }
 }

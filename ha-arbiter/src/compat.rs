@@ -25,8 +25,8 @@ impl Helper {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `handle_response`")]
     #[must_use]
-    pub fn hear(self, asked: &Request, answer: Answer) -> Step {
-        self.handle_response(asked, answer)
+    pub fn hear(self, request: &Request, answer: Answer) -> Step {
+        self.handle_response(request, answer)
     }
 }
 
@@ -36,17 +36,17 @@ impl quorum::Agent {
     pub fn look(
         &mut self,
         now: Duration,
-        setup: &quorum::Config,
-        seen: &Observation,
+        config: &quorum::Config,
+        observation: &Observation,
     ) -> quorum::Action {
-        self.poll(now, setup, seen)
+        self.poll(now, config, observation)
     }
 }
 
 impl Counted {
     #[doc(hidden)]
     #[deprecated(note = "renamed to `poll`")]
-    pub fn look(&mut self, now: Duration, notices: Duration, seen: &Pair) {
-        self.poll(now, notices, seen);
+    pub fn look(&mut self, now: Duration, loss_detection_time: Duration, pair: &Pair) {
+        self.poll(now, loss_detection_time, pair);
     }
 }

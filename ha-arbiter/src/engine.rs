@@ -10,16 +10,15 @@ use crate::record::{Lease, Swap, VersionedRecord};
 /// changed. After [`ErrorKind::Silent`] the result is unknown: the request may
 /// have been carried out, or may be later.
 pub trait Engine {
-    /// Reads the record, in a state not older than the call. `None`: the engine
-    /// has no record for this resource.
+    /// Reads the record, including every change that was made before this call. Returns `None` if
+    /// the engine has no record for this resource.
     fn observe(&mut self) -> Result<Option<VersionedRecord>>;
 
     /// Changes the record, and gives this node the owner's lease in the same
     /// step, even if another node held it.
     fn acquire(&mut self, swap: &Swap) -> Result<(VersionedRecord, Lease)>;
 
-    /// Extends the lease from now on, and confirms that this node still holds
-    /// it.
+    /// Restarts the term of the owner's lease, and confirms that this node still holds the lease.
     fn renew(&mut self, lease: Lease) -> Result<()>;
 
     /// Changes the record, and ends the owner's lease in the same step.
@@ -35,17 +34,17 @@ pub trait Engine {
 /// A request to the [`Engine`], from the agent or the fence-peer handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Request {
-    /// [`Engine::observe`].
+    /// Reads the record, with [`Engine::observe`].
     Observe,
-    /// [`Engine::acquire`].
+    /// Changes the record and takes the owner's lease, with [`Engine::acquire`].
     Acquire(Swap),
-    /// [`Engine::renew`].
+    /// Renews the owner's lease, with [`Engine::renew`].
     Renew(Lease),
-    /// [`Engine::release`].
+    /// Changes the record and ends the owner's lease, with [`Engine::release`].
     Release(Swap),
-    /// [`Engine::mark_outdated`].
+    /// Removes nodes from the current nodes, with [`Engine::mark_outdated`].
     MarkOutdated(Swap),
-    /// [`Engine::mark_current`].
+    /// Adds nodes to the current nodes, with [`Engine::mark_current`].
     MarkCurrent(Swap),
 }
 
@@ -54,7 +53,7 @@ pub enum Request {
 pub enum Answer {
     /// The current record, after the change if there was one.
     Seen(Option<VersionedRecord>),
-    /// The changed record, and the lease.
+    /// The swap has succeeded. The values are the changed record and the owner's new lease.
     Acquired(VersionedRecord, Lease),
     /// The lease was renewed. Its new term counts from the time at which the request was sent.
     Renewed,
@@ -76,15 +75,17 @@ impl Request {
             Request::Observe => engine.observe().map(Answer::Seen),
             Request::Acquire(swap) => engine
                 .acquire(swap)
-                .map(|(seen, lease)| Answer::Acquired(seen, lease)),
+                .map(|(new_record, lease)| Answer::Acquired(new_record, lease)),
             Request::Renew(lease) => engine.renew(*lease).map(|()| Answer::Renewed),
-            Request::Release(swap) => engine.release(swap).map(|seen| Answer::Seen(Some(seen))),
+            Request::Release(swap) => engine
+                .release(swap)
+                .map(|new_record| Answer::Seen(Some(new_record))),
             Request::MarkOutdated(swap) => engine
                 .mark_outdated(swap)
-                .map(|seen| Answer::Seen(Some(seen))),
+                .map(|new_record| Answer::Seen(Some(new_record))),
             Request::MarkCurrent(swap) => engine
                 .mark_current(swap)
-                .map(|seen| Answer::Seen(Some(seen))),
+                .map(|new_record| Answer::Seen(Some(new_record))),
         };
         Answer::from_result(answer)
     }

@@ -65,7 +65,7 @@ impl Error {
         self
     }
 
-    /// What kind of failure it is.
+    /// The category of this error, on which a program can branch.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.0.kind

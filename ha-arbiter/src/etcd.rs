@@ -82,11 +82,11 @@ pub struct Etcd {
     record_key: String,
     /// The full key that exists while the owner holds its lease, in base64.
     owner_key: String,
-    machine: Option<String>,
+    machine_id: Option<String>,
     notes: BTreeMap<String, Note>,
     lease: Option<HeldLease>,
     /// The number of voting members, or `None` if etcd does not list them to this user.
-    voters: Option<usize>,
+    voter_count: Option<usize>,
     /// The length of the owner's lease as etcd has granted it, if that is longer than requested.
     overlong_granted_lease: Option<Duration>,
 }
@@ -101,7 +101,7 @@ pub struct Note {
     pub revision: u64,
 }
 
-/// The key of the record. This and the following names are relative to `PREFIX/RESOURCE/`.
+/// The key of the ownership record, relative to `PREFIX/RESOURCE/` like the other keys below.
 const RECORD_KEY: &str = "record";
 /// The key that exists while the owner holds its lease.
 const OWNER_KEY: &str = "owner";
@@ -112,8 +112,8 @@ const RESTORED_KEY: &str = "restored";
 /// transaction as a write, whose result cannot be stale.
 const BARRIER_KEY: &str = "barrier";
 
-/// The name of the note that has the last record that was [forgotten](Etcd::forget): a JSON object,
-/// whose `current` has the names of the nodes with every acknowledged write.
+/// The name of the note that keeps the last record that was [forgotten](Etcd::forget). The note is
+/// a JSON object whose field `current` names the nodes with every acknowledged write.
 pub const FORGOTTEN: &str = "forgotten";
 
 /// The owner's lease that this connection has acquired.
@@ -126,7 +126,8 @@ struct HeldLease {
 }
 
 impl Etcd {
-    /// Connects, and checks that this cluster is suitable: three voting members or more.
+    /// Connects to etcd, and checks that it has at least three voting members, unless
+    /// [`EtcdOptions::single_witness`] is set.
     ///
     /// # Errors
     ///
@@ -147,16 +148,20 @@ impl Etcd {
             .node(me)
             .ok_or_else(|| config_error(format!("{me} is not one of its nodes")))?;
         let key_prefix = format!("{}/{resource}/", options.prefix.trim_end_matches('/'));
-        let key = |name: &str| encode_base64(format!("{key_prefix}{name}"));
-        let (record_key, owner_key, single_witness) =
-            (key(RECORD_KEY), key(OWNER_KEY), options.single_witness);
-        let machine = options.machine_id.clone();
+        let encoded_key = |name: &str| encode_base64(format!("{key_prefix}{name}"));
+        let (record_key, owner_key, allows_single_witness) = (
+            encoded_key(RECORD_KEY),
+            encoded_key(OWNER_KEY),
+            options.allows_single_witness,
+        );
+        let machine_id = options.machine_id.clone();
         let mut http = Http::new(options)?;
         http.request_to_report_restore =
-            Some(json!({"key": key(RESTORED_KEY), "value": encode_base64(me)}));
-        http.barrier_operation = Some(json!({"requestDeleteRange": {"key": key(BARRIER_KEY)}}));
-        let voters = http.count_voters()?;
-        suitability::check_voters(voters, single_witness)?;
+            Some(json!({"key": encoded_key(RESTORED_KEY), "value": encode_base64(me)}));
+        http.barrier_operation =
+            Some(json!({"requestDeleteRange": {"key": encoded_key(BARRIER_KEY)}}));
+        let voter_count = http.count_voters()?;
+        suitability::check_voters(voter_count, allows_single_witness)?;
         Ok(Etcd {
             http,
             members,
@@ -165,10 +170,10 @@ impl Etcd {
             key_prefix,
             record_key,
             owner_key,
-            machine,
+            machine_id,
             notes: BTreeMap::new(),
             lease: None,
-            voters,
+            voter_count,
             overlong_granted_lease: None,
         })
     }
@@ -176,14 +181,14 @@ impl Etcd {
     /// A warning if etcd has too few members, or grants longer leases than requested.
     #[must_use]
     pub fn cost(&self) -> Option<String> {
-        let voters_warning = suitability::voters_warning(self.voters);
+        let voters_warning = suitability::voters_warning(self.voter_count);
         let lease_warning = self.overlong_granted_lease.map(suitability::lease_warning);
-        let all: Vec<_> = voters_warning.into_iter().chain(lease_warning).collect();
-        (!all.is_empty()).then(|| all.join("; "))
+        let warnings: Vec<_> = voters_warning.into_iter().chain(lease_warning).collect();
+        (!warnings.is_empty()).then(|| warnings.join("; "))
     }
 
-    /// The identity and revision of the cluster for the next process: pass it to
-    /// [`EtcdOptions::known`].
+    /// The identity and the newest revisions of the etcd cluster. Store them, and pass them to
+    /// [`EtcdOptions::known`] in the next process.
     #[must_use]
     pub fn known(&self) -> Option<Known> {
         self.http.known_cluster()
@@ -197,59 +202,71 @@ impl Etcd {
     /// Deletes the record and the owner's lease, which disables automatic failover until a new
     /// record is created. Call it before entering manual mode, whose operations bypass the record.
     ///
-    /// Returns the nodes that were current by that record, or by the last one if there is none any
-    /// more; `None` if that is not known. The record is kept as the note [`FORGOTTEN`] for the
-    /// other nodes: manual takeovers must know which of them miss acknowledged writes.
+    /// Returns the nodes that the deleted record listed as current. If there was no record, returns
+    /// those of the last forgotten record, or `None` if they are not known. The record is kept as
+    /// the note [`FORGOTTEN`], because a manual takeover on another node must know which nodes lack
+    /// acknowledged writes.
     ///
     /// # Errors
     ///
     /// As [`Engine::release`].
     pub fn forget(&mut self) -> Result<Option<Nodes>> {
         let forgotten_key = encode_base64(format!("{}{NOTES_PREFIX}{FORGOTTEN}", self.key_prefix));
-        let read = |key: &str| json!({"requestRange": {"key": key}});
-        let delete = |key: &str| json!({"requestDeleteRange": {"key": key}});
+        let read_operation = |key: &str| json!({"requestRange": {"key": key}});
+        let delete_operation = |key: &str| json!({"requestDeleteRange": {"key": key}});
         loop {
-            let both = json!({"success": [read(&self.record_key), read(&forgotten_key)]});
-            let found = self.http.send_checked("kv/txn", &both, Retry::Yes)?;
-            let found = |place: usize| &found["responses"][place]["response_range"]["kvs"][0];
+            let read_request = json!({"success": [read_operation(&self.record_key), read_operation(&forgotten_key)]});
+            let response = self
+                .http
+                .send_checked("kv/txn", &read_request, Retry::Yes)?;
+            let entry_at = |index: usize| &response["responses"][index]["response_range"]["kvs"][0];
             // A record that cannot be decoded is deleted too. It may belong to another cluster, or
             // name a node that has since been renamed.
-            let current = |value: &Value| {
+            let decode_current_nodes = |value: &Value| {
                 let record = decode_record(value, &self.members, &self.resource);
                 record.ok().map(|record| record.current)
             };
-            let record = found(0);
+            let record = entry_at(0);
             if record.is_null() {
-                return Ok(current(&found(1)["value"]));
+                return Ok(decode_current_nodes(&entry_at(1)["value"]));
             }
             // The fence-peer handler may change the record after the read above. So the record is
             // deleted only if its revision is unchanged, and otherwise the loop reads it again.
-            let unchanged = json!([{
+            let record_unchanged_guard = json!([{
                 "key": self.record_key, "target": "MOD", "result": "EQUAL", "modRevision": record["mod_revision"],
             }]);
-            let keep = json!({"requestPut": {"key": forgotten_key, "value": record["value"]}});
-            let then = json!([keep, delete(&self.record_key), delete(&self.owner_key)]);
-            let swap = json!({"compare": unchanged, "success": then});
-            if self.http.send_checked("kv/txn", &swap, Retry::Yes)?["succeeded"] == true {
-                return Ok(current(&record["value"]));
+            let put_forgotten_note =
+                json!({"requestPut": {"key": forgotten_key, "value": record["value"]}});
+            let operations = json!([
+                put_forgotten_note,
+                delete_operation(&self.record_key),
+                delete_operation(&self.owner_key)
+            ]);
+            let forget_request = json!({"compare": record_unchanged_guard, "success": operations});
+            if self
+                .http
+                .send_checked("kv/txn", &forget_request, Retry::Yes)?["succeeded"]
+                == true
+            {
+                return Ok(decode_current_nodes(&record["value"]));
             }
         }
     }
 
-    /// As [`forget`](Self::forget), for a record that may be out of date, such as one from a
-    /// backup: nothing of it is kept.
+    /// Deletes the record like [`forget`](Self::forget), but keeps no copy of it. Use this for a
+    /// record that may be out of date, such as one from a backup.
     ///
     /// # Errors
     ///
     /// As [`Engine::release`].
     pub fn discard(&mut self) -> Result<()> {
-        let all = [RECORD_KEY, OWNER_KEY, RESTORED_KEY, &format!("{NOTES_PREFIX}{FORGOTTEN}")].map(
+        let delete_operations = [RECORD_KEY, OWNER_KEY, RESTORED_KEY, &format!("{NOTES_PREFIX}{FORGOTTEN}")].map(
             |key| json!({"requestDeleteRange": {"key": encode_base64(format!("{}{key}", self.key_prefix))}}),
         );
-        let deleted = self
-            .http
-            .send_checked("kv/txn", &json!({"success": all}), Retry::Yes);
-        deleted.map(drop)
+        let delete_result =
+            self.http
+                .send_checked("kv/txn", &json!({"success": delete_operations}), Retry::Yes);
+        delete_result.map(drop)
     }
 
     /// The notes by name, as of the last read of the record.
@@ -258,41 +275,53 @@ impl Etcd {
         &self.notes
     }
 
-    /// Writes a note for the other agents, or deletes it if there is no text. It expires after
-    /// `lasts`, if that is given. If it is a JSON object, its `node` and `machine` identify the
-    /// writer ([`EtcdOptions::machine`]).
+    /// Writes a note for the other agents, or deletes the note if there is no text. The note
+    /// expires after `lifetime`, if that is given. If the text is a JSON object, its fields `node`
+    /// and `machine` identify the writer ([`EtcdOptions::machine`]).
     ///
     /// # Errors
     ///
     /// As [`Engine::release`].
-    pub fn leave(&mut self, name: &str, text: Option<&str>, lasts: Option<Duration>) -> Result<()> {
+    pub fn leave(
+        &mut self,
+        name: &str,
+        text: Option<&str>,
+        lifetime: Option<Duration>,
+    ) -> Result<()> {
         let key = encode_base64(format!("{}{NOTES_PREFIX}{name}", self.key_prefix));
         let Some(text) = text else {
-            let deleted =
+            let delete_result =
                 self.http
                     .send_checked("kv/deleterange", &json!({"key": key}), Retry::Yes);
-            return deleted.map(drop);
+            return delete_result.map(drop);
         };
-        let mut put = json!({"key": key, "value": encode_base64(text)});
-        if let Some(lasts) = lasts {
-            put["lease"] = json!(self.grant_lease(lasts)?.0.to_string());
+        let mut put_request = json!({"key": key, "value": encode_base64(text)});
+        if let Some(lifetime) = lifetime {
+            put_request["lease"] = json!(self.grant_lease(lifetime)?.0.to_string());
         }
-        self.http.send_checked("kv/put", &put, Retry::Yes).map(drop)
+        self.http
+            .send_checked("kv/put", &put_request, Retry::Yes)
+            .map(drop)
     }
 
-    /// Writes the record and executes `then` in one transaction, if the record still has the
-    /// expected revision. Returns the new revision and etcd's response.
-    fn compare_and_swap(&mut self, swap: &Swap, then: &[Value]) -> Result<(u64, Value)> {
-        let value = encode_record(&swap.record, &self.members, &self.resource)?;
-        let mut success =
-            vec![json!({"requestPut": {"key": self.record_key, "value": encode_base64(value)}})];
-        success.extend_from_slice(then);
-        let compare = json!([{
+    /// Writes the record and executes `further_operations` in one transaction, if the record still
+    /// has the expected revision. Returns the new revision and etcd's response.
+    fn compare_and_swap(
+        &mut self,
+        swap: &Swap,
+        further_operations: &[Value],
+    ) -> Result<(u64, Value)> {
+        let encoded_record = encode_record(&swap.record, &self.members, &self.resource)?;
+        let mut operations = vec![
+            json!({"requestPut": {"key": self.record_key, "value": encode_base64(encoded_record)}}),
+        ];
+        operations.extend_from_slice(further_operations);
+        let revision_guard = json!([{
             "key": self.record_key, "target": "MOD", "result": "EQUAL", "modRevision": swap.expect.0.to_string(),
         }]);
         let answer = self.http.send_checked(
             "kv/txn",
-            &json!({"compare": compare, "success": success}),
+            &json!({"compare": revision_guard, "success": operations}),
             Retry::No,
         )?;
         if answer["succeeded"] != true {
@@ -310,20 +339,20 @@ impl Etcd {
 
     /// Writes a change of the current nodes, and reads whether the owner's lease is still valid.
     fn write_current_nodes(&mut self, swap: &Swap) -> Result<VersionedRecord> {
-        let range = json!({"requestRange": {"key": self.owner_key}});
-        let (revision, answer) = self.compare_and_swap(swap, &[range])?;
-        let held = !answer["responses"][1]["response_range"]["kvs"].is_null();
-        Ok(versioned_record(swap.record, revision, held))
+        let read_owner_key = json!({"requestRange": {"key": self.owner_key}});
+        let (revision, answer) = self.compare_and_swap(swap, &[read_owner_key])?;
+        let is_lease_held = !answer["responses"][1]["response_range"]["kvs"].is_null();
+        Ok(versioned_record(swap.record, revision, is_lease_held))
     }
 
     /// Requests a new lease, and returns its id and the length that etcd has granted.
-    fn grant_lease(&mut self, lease: Duration) -> Result<(i64, Duration)> {
-        let ttl = lease.as_secs().max(1).to_string();
-        let granted = self
+    fn grant_lease(&mut self, requested_length: Duration) -> Result<(i64, Duration)> {
+        let ttl = requested_length.as_secs().max(1).to_string();
+        let response = self
             .http
             .send_checked("lease/grant", &json!({"TTL": ttl}), Retry::Yes)?;
-        let lasts = Duration::from_secs(parse_u64(&granted["TTL"])?);
-        Ok((parse_u64(&granted["ID"])? as i64, lasts))
+        let granted_length = Duration::from_secs(parse_u64(&response["TTL"])?);
+        Ok((parse_u64(&response["ID"])? as i64, granted_length))
     }
 
     /// Ends an unused lease. A failure is ignored, because the lease then expires by itself.
@@ -334,49 +363,52 @@ impl Etcd {
     }
 }
 
-fn versioned_record(record: Record, revision: u64, held: bool) -> VersionedRecord {
+fn versioned_record(record: Record, revision: u64, is_lease_held: bool) -> VersionedRecord {
     VersionedRecord {
         record,
         revision: Revision(revision),
-        held,
+        held: is_lease_held,
     }
 }
 
 impl Engine for Etcd {
     fn observe(&mut self) -> Result<Option<VersionedRecord>> {
         // The range covers all keys of the resource, because `0` is the byte after `/`.
-        let end = format!("{}0", self.key_prefix.trim_end_matches('/'));
-        let all = json!({"requestRange": {"key": encode_base64(&self.key_prefix), "rangeEnd": encode_base64(end)}});
-        let answer = self
-            .http
-            .send_checked("kv/txn", &json!({"success": [all]}), Retry::Yes)?;
-        let found = &answer["responses"][0]["response_range"]["kvs"];
-        let mut keys = BTreeMap::new();
-        for found in found.as_array().map_or(&[][..], Vec::as_slice) {
-            let key = decode_text(&found["key"])?;
+        let range_end = format!("{}0", self.key_prefix.trim_end_matches('/'));
+        let read_all_keys = json!({"requestRange": {"key": encode_base64(&self.key_prefix), "rangeEnd": encode_base64(range_end)}});
+        let answer =
+            self.http
+                .send_checked("kv/txn", &json!({"success": [read_all_keys]}), Retry::Yes)?;
+        let entries = &answer["responses"][0]["response_range"]["kvs"];
+        let mut entries_by_key = BTreeMap::new();
+        for entry in entries.as_array().map_or(&[][..], Vec::as_slice) {
+            let key = decode_text(&entry["key"])?;
             if let Some(name) = key.strip_prefix(&self.key_prefix) {
-                keys.insert(name.to_owned(), found);
+                entries_by_key.insert(name.to_owned(), entry);
             }
         }
-        if keys.contains_key(RESTORED_KEY) {
+        if entries_by_key.contains_key(RESTORED_KEY) {
             return Err(http::restored_error());
         }
         self.notes.clear();
-        for (name, found) in keys.iter().filter(|(name, _)| *name != RECORD_KEY) {
-            let text = decode_text(&found["value"])?;
-            let me = self.members.name(self.me).unwrap_or_default();
+        for (name, entry) in entries_by_key
+            .iter()
+            .filter(|(name, _)| *name != RECORD_KEY)
+        {
+            let text = decode_text(&entry["value"])?;
+            let node_name = self.members.name(self.me).unwrap_or_default();
             suitability::reject_duplicate_node_name(
                 &text,
                 &self.resource,
-                me,
-                self.machine.as_deref(),
+                node_name,
+                self.machine_id.as_deref(),
             )?;
             if let Some(name) = name.strip_prefix(NOTES_PREFIX) {
-                let revision = parse_u64(&found["mod_revision"])?;
+                let revision = parse_u64(&entry["mod_revision"])?;
                 self.notes.insert(name.to_owned(), Note { text, revision });
             }
         }
-        let Some(record) = keys.get(RECORD_KEY) else {
+        let Some(record) = entries_by_key.get(RECORD_KEY) else {
             // Without a record, check the revision of the note `FORGOTTEN`, which replaced the
             // record. If it is older than a record seen before, etcd was restored from a backup.
             if let Some(forgotten) = self.notes.get(FORGOTTEN) {
@@ -390,31 +422,34 @@ impl Engine for Etcd {
         Ok(Some(versioned_record(
             record,
             revision,
-            keys.contains_key(OWNER_KEY),
+            entries_by_key.contains_key(OWNER_KEY),
         )))
     }
 
     fn acquire(&mut self, swap: &Swap) -> Result<(VersionedRecord, Lease)> {
-        let (id, lasts) = self.grant_lease(swap.record.lease)?;
-        self.overlong_granted_lease = Some(lasts).filter(|lasts| *lasts > swap.record.lease);
-        let name = self.members.name(self.me).unwrap_or_default();
+        let (etcd_lease_id, granted_length) = self.grant_lease(swap.record.lease)?;
+        self.overlong_granted_lease =
+            Some(granted_length).filter(|granted_length| *granted_length > swap.record.lease);
+        let node_name = self.members.name(self.me).unwrap_or_default();
         let owner = OwnerValue {
             epoch: swap.record.epoch,
-            machine: self.machine.as_deref(),
-            node: name,
+            machine: self.machine_id.as_deref(),
+            node: node_name,
         };
-        let value = encode_base64(owner.to_json());
-        let owner =
-            json!({"requestPut": {"key": self.owner_key, "value": value, "lease": id.to_string()}});
+        let encoded_owner = encode_base64(owner.to_json());
+        let put_owner_key = json!({"requestPut": {"key": self.owner_key, "value": encoded_owner, "lease": etcd_lease_id.to_string()}});
         // Delete the copy of the record that `forget` has kept: its list of current nodes is out of
         // date once there is an owner again.
         let forgotten_key = encode_base64(format!("{}{NOTES_PREFIX}{FORGOTTEN}", self.key_prefix));
         let delete_forgotten = json!({"requestDeleteRange": {"key": forgotten_key}});
-        match self.compare_and_swap(swap, &[owner, delete_forgotten]) {
+        match self.compare_and_swap(swap, &[put_owner_key, delete_forgotten]) {
             Ok((revision, _)) => {
                 let lease = Lease(revision);
-                if let Some(old) = self.lease.replace(HeldLease { lease, etcd_id: id }) {
-                    self.revoke_lease(old.etcd_id);
+                if let Some(previous_lease) = self.lease.replace(HeldLease {
+                    lease,
+                    etcd_id: etcd_lease_id,
+                }) {
+                    self.revoke_lease(previous_lease.etcd_id);
                 }
                 Ok((versioned_record(swap.record, revision, true), lease))
             }
@@ -422,7 +457,7 @@ impl Engine for Etcd {
                 // Revoke the new lease only after a failed comparison. After any other error the
                 // swap may have happened and attached the owner's key to that lease.
                 if error.kind() == ErrorKind::Lost {
-                    self.revoke_lease(id);
+                    self.revoke_lease(etcd_lease_id);
                 }
                 Err(error)
             }
@@ -430,38 +465,42 @@ impl Engine for Etcd {
     }
 
     fn renew(&mut self, lease: Lease) -> Result<()> {
-        let gone = |why: &str| Error::new(ErrorKind::Lost, "etcd, the owner's lease", why);
-        let held = self
+        let lease_lost_error =
+            |why: &str| Error::new(ErrorKind::Lost, "etcd, the owner's lease", why);
+        let held_lease = self
             .lease
-            .filter(|held| held.lease == lease)
-            .ok_or_else(|| gone("another process has taken it"))?;
-        let id = held.etcd_id.to_string();
-        let keepalive =
+            .filter(|held_lease| held_lease.lease == lease)
+            .ok_or_else(|| lease_lost_error("another process has taken it"))?;
+        let etcd_lease_id = held_lease.etcd_id.to_string();
+        let keepalive_response =
             self.http
-                .send_checked("lease/keepalive", &json!({"ID": id}), Retry::Yes)?;
-        if keepalive["result"]["TTL"].is_null() {
-            return Err(gone("it has expired"));
+                .send_checked("lease/keepalive", &json!({"ID": etcd_lease_id}), Retry::Yes)?;
+        if keepalive_response["result"]["TTL"].is_null() {
+            return Err(lease_lost_error("it has expired"));
         }
-        let compare = json!([
+        let owner_key_guards = json!([
             {"key": self.owner_key, "target": "MOD", "result": "EQUAL", "modRevision": lease.0.to_string()},
-            {"key": self.owner_key, "target": "LEASE", "result": "EQUAL", "lease": id},
+            {"key": self.owner_key, "target": "LEASE", "result": "EQUAL", "lease": etcd_lease_id},
         ]);
         // The transaction includes a write that changes nothing, so that it passes through etcd's
         // log. Comparisons and reads alone can be answered from a stale state.
         let barrier = self.http.barrier_operation.as_slice();
-        let confirm = json!({"compare": compare, "success": barrier, "failure": barrier});
-        let confirmed = self.http.send_checked("kv/txn", &confirm, Retry::Yes)?;
-        if confirmed["succeeded"] != true {
-            return Err(gone("another process has taken it"));
+        let confirm_request =
+            json!({"compare": owner_key_guards, "success": barrier, "failure": barrier});
+        let confirm_response = self
+            .http
+            .send_checked("kv/txn", &confirm_request, Retry::Yes)?;
+        if confirm_response["succeeded"] != true {
+            return Err(lease_lost_error("another process has taken it"));
         }
         Ok(())
     }
 
     fn release(&mut self, swap: &Swap) -> Result<VersionedRecord> {
-        let delete = json!({"requestDeleteRange": {"key": self.owner_key}});
-        let (revision, _) = self.compare_and_swap(swap, &[delete])?;
-        if let Some(held) = self.lease.take() {
-            self.revoke_lease(held.etcd_id);
+        let delete_owner_key = json!({"requestDeleteRange": {"key": self.owner_key}});
+        let (revision, _) = self.compare_and_swap(swap, &[delete_owner_key])?;
+        if let Some(held_lease) = self.lease.take() {
+            self.revoke_lease(held_lease.etcd_id);
         }
         Ok(versioned_record(swap.record, revision, false))
     }

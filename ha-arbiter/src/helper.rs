@@ -38,29 +38,27 @@ pub enum Step {
 }
 
 impl Helper {
-    /// Starts the handler on node `me` for the disconnected peer `lost`. The local disk must be
-    /// UpToDate.
+    /// Starts the handler on node `me` for the disconnected peer `lost_peer`. The local disk must
+    /// be UpToDate.
     ///
     /// # Errors
     ///
     /// [`Refused::DiskNotUpToDate`]: the peer may have the only good replica.
-    pub fn new(me: Node, lost: Node, up_to_date: bool) -> Result<(Self, Step), Refused> {
-        Refused::DiskNotUpToDate.unless(up_to_date)?;
-        Ok((
-            Helper {
-                me,
-                lost_peer: lost,
-            },
-            Step::Ask(Request::Observe),
-        ))
+    pub fn new(
+        me: Node,
+        lost_peer: Node,
+        is_disk_up_to_date: bool,
+    ) -> Result<(Self, Step), Refused> {
+        Refused::DiskNotUpToDate.unless(is_disk_up_to_date)?;
+        Ok((Helper { me, lost_peer }, Step::Ask(Request::Observe)))
     }
 
-    /// Processes the engine's answer to the request `asked`.
+    /// Processes the engine's answer to `request`.
     #[must_use]
-    pub fn handle_response(self, asked: &Request, answer: Answer) -> Step {
-        match (asked, answer) {
-            (Request::Observe, Answer::Seen(Some(seen))) => {
-                match seen.swap_to_outdate(self.me, Nodes::only(self.lost_peer)) {
+    pub fn handle_response(self, request: &Request, answer: Answer) -> Step {
+        match (request, answer) {
+            (Request::Observe, Answer::Seen(Some(stored_record))) => {
+                match stored_record.swap_to_outdate(self.me, Nodes::only(self.lost_peer)) {
                     Ok(swap) => Step::Ask(Request::MarkOutdated(swap)),
                     Err(why) => Step::Unfenced(why),
                 }

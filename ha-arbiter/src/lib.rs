@@ -83,4 +83,4 @@ pub type Seen = VersionedRecord;
 /// Compiles the example of the README.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
-struct Readme;
+struct ReadmeDoctests;

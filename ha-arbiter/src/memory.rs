@@ -36,10 +36,10 @@ impl Memory {
         self.record = Some(swap.record);
         self.revision.0 += 1;
         self.lease = lease;
-        Ok(self.versioned(swap.record))
+        Ok(self.versioned_record(swap.record))
     }
 
-    fn versioned(&self, record: Record) -> VersionedRecord {
+    fn versioned_record(&self, record: Record) -> VersionedRecord {
         VersionedRecord {
             record,
             revision: self.revision,
@@ -50,7 +50,7 @@ impl Memory {
 
 impl Engine for Memory {
     fn observe(&mut self) -> Result<Option<VersionedRecord>> {
-        Ok(self.record.map(|record| self.versioned(record)))
+        Ok(self.record.map(|record| self.versioned_record(record)))
     }
 
     fn acquire(&mut self, swap: &Swap) -> Result<(VersionedRecord, Lease)> {

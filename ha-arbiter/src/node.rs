@@ -13,11 +13,11 @@ impl Node {
     /// The maximum number of nodes that DRBD connects.
     pub const MOST: usize = 32;
 
-    /// The node with this index; `None` from [`Node::MOST`] on.
+    /// The node with this index, or `None` if the index is [`Node::MOST`] or more.
     #[must_use]
-    pub const fn new(place: u8) -> Option<Self> {
-        if (place as usize) < Self::MOST {
-            Some(Node(place))
+    pub const fn new(index: u8) -> Option<Self> {
+        if (index as usize) < Self::MOST {
+            Some(Node(index))
         } else {
             None
         }
@@ -35,7 +35,7 @@ impl Node {
 pub struct Nodes(u32);
 
 impl Nodes {
-    /// No node.
+    /// The empty set of nodes.
     pub const NONE: Nodes = Nodes(0);
 
     /// The set that contains only `node`.
@@ -96,9 +96,9 @@ impl Nodes {
     pub fn iter(self) -> impl Iterator<Item = Node> {
         let mut remaining_bits = self.0;
         std::iter::from_fn(move || {
-            let place = u8::try_from(remaining_bits.trailing_zeros()).ok()?;
+            let index = u8::try_from(remaining_bits.trailing_zeros()).ok()?;
             remaining_bits &= remaining_bits.checked_sub(1)?;
-            Some(Node(place))
+            Some(Node(index))
         })
     }
 }
@@ -123,7 +123,7 @@ impl fmt::Debug for Nodes {
 pub struct Members(Vec<String>);
 
 impl Members {
-    /// Takes the names in any order.
+    /// Creates the members from their names, which may be in any order.
     ///
     /// # Errors
     ///
@@ -153,8 +153,8 @@ impl Members {
     /// The node that has this name, if it is a member.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<Node> {
-        let place = self.0.iter().position(|known| known == name)?;
-        Node::new(u8::try_from(place).ok()?)
+        let index = self.0.iter().position(|member| member == name)?;
+        Node::new(u8::try_from(index).ok()?)
     }
 
     /// The name of `node`; `None` if it is not a member.
@@ -173,8 +173,8 @@ impl Members {
 /// Whether `name` is valid for a node or a resource. The characters are restricted because names
 /// become part of etcd keys.
 pub(crate) fn is_valid_name(name: &str) -> bool {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    !name.is_empty() && name.chars().all(is_allowed)
+    let is_allowed_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    !name.is_empty() && name.chars().all(is_allowed_char)
 }
 
 #[cfg(test)]

@@ -83,7 +83,7 @@ pub enum Action {
     Rest(WaitReason),
 }
 
-/// Why there is nothing to do.
+/// The reason why the agent takes no action at a poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum WaitReason {
     /// This node is active.
@@ -171,28 +171,29 @@ impl Agent {
     }
 
     /// Decides what to do, given the observation at `now`.
-    pub fn poll(&mut self, now: Duration, config: &Config, seen: &Observation) -> Action {
-        if seen.primary || seen.served {
+    pub fn poll(&mut self, now: Duration, config: &Config, observation: &Observation) -> Action {
+        if observation.primary || observation.served {
             self.promotion_backoff = Duration::ZERO;
         }
-        if seen.primary && seen.quorum {
+        if observation.primary && observation.quorum {
             (
                 self.could_take_over_since,
                 self.quorum_lost_since,
                 self.last_safe_at,
             ) = (None, None, now);
-            return match seen.whole {
+            return match observation.whole {
                 true => Action::Rest(WaitReason::Serves),
                 false if now < self.next_promotion_at => Action::Rest(WaitReason::Refused),
                 false => Action::Take,
             };
         }
-        if seen.primary || seen.left {
+        if observation.primary || observation.left {
             self.could_take_over_since = None;
-            let since = *self.quorum_lost_since.get_or_insert(now);
+            let quorum_lost_at = *self.quorum_lost_since.get_or_insert(now);
             // Only a Primary with suspended I/O waits for quorum to return. A node that DRBD has
             // demoted cannot resume its writes.
-            let waits_for_quorum = seen.primary && seen.waits && now < since + config.stop / 2;
+            let waits_for_quorum =
+                observation.primary && observation.waits && now < quorum_lost_at + config.stop / 2;
             return if waits_for_quorum {
                 Action::Rest(WaitReason::WritesWait)
             } else {
@@ -200,23 +201,26 @@ impl Agent {
             };
         }
         (self.quorum_lost_since, self.last_safe_at) = (None, now);
-        if seen.served {
+        if observation.served {
             self.could_take_over_since = None;
             return Action::Rest(WaitReason::Served);
         }
         // The grace period starts only when this node could take over, because a preferred node may
         // have been waiting for the same link and must get its turn first.
-        let obstacles = [
-            (!seen.quorum, WaitReason::NoQuorum),
-            (!seen.fit, WaitReason::NotFit),
-            (seen.uncounted, WaitReason::NotCounted),
+        let takeover_obstacles = [
+            (!observation.quorum, WaitReason::NoQuorum),
+            (!observation.fit, WaitReason::NotFit),
+            (observation.uncounted, WaitReason::NotCounted),
         ];
-        if let Some((_, why)) = obstacles.into_iter().find(|(applies, _)| *applies) {
+        if let Some((_, why)) = takeover_obstacles.into_iter().find(|(applies, _)| *applies) {
             self.could_take_over_since = None;
             return Action::Rest(why);
         }
         self.could_take_over_since.get_or_insert(now);
-        if self.grace_ends(config, seen).is_some_and(|end| now < end) {
+        if self
+            .grace_ends(config, observation)
+            .is_some_and(|end| now < end)
+        {
             Action::Rest(WaitReason::Grace)
         } else if now < self.next_promotion_at {
             Action::Rest(WaitReason::Refused)
@@ -228,8 +232,8 @@ impl Agent {
     /// When the wait before a takeover ([`WaitReason::Grace`]) ends if nothing changes. The caller
     /// should poll again then.
     #[must_use]
-    pub fn grace_ends(&self, config: &Config, seen: &Observation) -> Option<Duration> {
-        Some(self.could_take_over_since? + config.grace + config.turn * seen.preferred)
+    pub fn grace_ends(&self, config: &Config, observation: &Observation) -> Option<Duration> {
+        Some(self.could_take_over_since? + config.grace + config.turn * observation.preferred)
     }
 
     /// Delays the next promotion, after a refusal or while another command works on the resource.
@@ -246,17 +250,20 @@ impl Agent {
         self.next_promotion_at = now + self.promotion_backoff;
     }
 
-    /// The next time after `now` at which the same observation may give another action.
+    /// The next time after `now` at which a poll may return another action although the observation
+    /// is unchanged.
     #[must_use]
     pub fn next_poll(
         &self,
         now: Duration,
         config: &Config,
-        seen: &Observation,
+        observation: &Observation,
     ) -> Option<Duration> {
-        let step_down_at = self.quorum_lost_since.map(|since| since + config.stop / 2);
+        let step_down_at = self
+            .quorum_lost_since
+            .map(|lost_at| lost_at + config.stop / 2);
         let timers = [
-            self.grace_ends(config, seen),
+            self.grace_ends(config, observation),
             step_down_at,
             Some(self.next_promotion_at),
         ];

@@ -33,13 +33,13 @@ pub struct Record {
     pub lease: Duration,
 }
 
-/// The value for the comparison of a compare-and-swap: it changes with every write, even if the
-/// record stays the same.
+/// The version of the record that a compare-and-swap compares. The revision changes with every
+/// write, even if the record stays the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision(pub u64);
 
 impl Revision {
-    /// There is no record.
+    /// The revision that a swap expects when the engine has no record yet.
     pub const NONE: Revision = Revision(0);
 }
 
@@ -50,7 +50,7 @@ pub struct Lease(pub u64);
 /// The record, with its revision, as it was read or written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct VersionedRecord {
-    /// The record.
+    /// The owner and the current nodes of the resource.
     pub record: Record,
     /// The revision at which the record was last written.
     pub revision: Revision,
@@ -93,31 +93,31 @@ impl VersionedRecord {
         }
     }
 
-    /// Rule 1: removes `lost` from the current nodes, so that writes may be acknowledged without
-    /// them.
+    /// Rule 1: returns the swap that removes `lost_peers` from the current nodes, so that writes
+    /// may be acknowledged without those peers.
     ///
-    /// The swap writes even if `lost` were not current: the revision must change, so that no older
-    /// request can add them again.
-    pub(crate) fn swap_to_outdate(&self, me: Node, lost: Nodes) -> Result<Swap, Refused> {
+    /// The swap writes even if none of `lost_peers` is current: the revision must change, so that
+    /// no older request can add those peers again.
+    pub(crate) fn swap_to_outdate(&self, me: Node, lost_peers: Nodes) -> Result<Swap, Refused> {
         Refused::NotOwner.unless(self.record.owner == me)?;
-        let current = self.record.current.but(lost);
-        Refused::LastCurrent.unless(current.contains(me))?;
+        let remaining_current_nodes = self.record.current.but(lost_peers);
+        Refused::LastCurrent.unless(remaining_current_nodes.contains(me))?;
         Ok(self.swap_to_record(Record {
-            current,
+            current: remaining_current_nodes,
             ..self.record
         }))
     }
 
     /// Rule 2: makes `me` the owner. The other nodes stay current until `me` is about to write, so
-    /// they can still take over if `me` fails first. With `in_sync`, `me` need not be recorded as
-    /// current, because it is in sync with a node that is (rule 9).
+    /// they can still take over if `me` fails first. With `is_in_sync`, `me` need not be recorded
+    /// as current, because it is in sync with a node that is (rule 9).
     pub(crate) fn swap_to_take_over(
         &self,
         me: Node,
         lease: Duration,
-        in_sync: bool,
+        is_in_sync: bool,
     ) -> Result<Swap, Refused> {
-        Refused::NotCurrent.unless(self.record.current.contains(me) || in_sync)?;
+        Refused::NotCurrent.unless(self.record.current.contains(me) || is_in_sync)?;
         Ok(self.swap_to_record(Record {
             epoch: self.record.epoch + u64::from(self.record.owner != me),
             owner: me,
@@ -126,7 +126,8 @@ impl VersionedRecord {
         }))
     }
 
-    /// The owner takes its lease again: after a restart, or after the lease ended too early.
+    /// Returns the swap with which the owner takes its lease again, after a restart of its agent or
+    /// after the lease has ended too early.
     pub(crate) fn swap_to_reacquire(&self, lease: Duration) -> Swap {
         self.swap_to_record(Record {
             lease: self.record.lease.max(lease),
@@ -134,23 +135,24 @@ impl VersionedRecord {
         })
     }
 
-    /// Rules 4 and 7: records exactly the nodes in `clean` as current, which may exclude the owner
-    /// itself. `clean` must have been read from DRBD after the record was read, or it could name a
-    /// node that has missed writes since.
-    pub(crate) fn swap_to_set_current(&self, clean: Nodes) -> Result<Swap, Refused> {
-        Refused::LastCurrent.unless(!clean.is_empty())?;
+    /// Rules 4 and 7: records exactly the nodes in `clean_nodes` as current, which may exclude the
+    /// owner itself. `clean_nodes` must have been read from DRBD after the record was read, or it
+    /// could name a node that has missed writes since.
+    pub(crate) fn swap_to_set_current(&self, clean_nodes: Nodes) -> Result<Swap, Refused> {
+        Refused::LastCurrent.unless(!clean_nodes.is_empty())?;
         Ok(self.swap_to_record(Record {
-            current: clean,
+            current: clean_nodes,
             ..self.record
         }))
     }
 
-    /// Rule 6: the owner has stopped the service, and `to` becomes the owner.
-    pub(crate) fn swap_to_hand_over(&self, to: Node) -> Result<Swap, Refused> {
-        Refused::TargetNotReady.unless(self.record.current.contains(to))?;
+    /// Rule 6: returns the swap that makes `target` the owner in a switchover. The swap must not be
+    /// sent before the present owner has stopped the service.
+    pub(crate) fn swap_to_hand_over(&self, target: Node) -> Result<Swap, Refused> {
+        Refused::TargetNotReady.unless(self.record.current.contains(target))?;
         Ok(self.swap_to_record(Record {
             epoch: self.record.epoch + 1,
-            owner: to,
+            owner: target,
             ..self.record
         }))
     }

@@ -1,4 +1,4 @@
-//! Reasons why the protocol does not continue.
+//! The reasons why an agent or the fence-peer handler may not take its next step.
 
 use std::fmt;
 
@@ -41,13 +41,13 @@ pub enum Refused {
 }
 
 impl Refused {
-    /// Returns this refusal as an error unless the condition `holds`.
-    pub(crate) fn unless(self, holds: bool) -> Result<(), Self> {
+    /// Returns this refusal as an error unless `condition_holds` is true.
+    pub(crate) fn unless(self, condition_holds: bool) -> Result<(), Self> {
         #[cfg(test)]
         if crate::check::is_check_skipped(self) {
             return Ok(());
         }
-        if holds { Ok(()) } else { Err(self) }
+        if condition_holds { Ok(()) } else { Err(self) }
     }
 
     /// The stable name for programs and messages.

@@ -1,4 +1,6 @@
-//! Rule 10: a lease for answering clients, which is shorter than the owner's lease and ends reversibly.
+//! Rule 10: the client lease limits how long an owner answers clients after its last renewal. It is
+//! shorter than the owner's lease, and when it ends, the service leaves the network but the node
+//! stays Primary.
 //!
 //! The client lease decides only when a node answers clients. No write depends on it, because an
 //! owner without its peer and the engine has its I/O suspended.
@@ -46,17 +48,19 @@ impl Silence {
 }
 
 impl Agent {
-    /// Tells whether the caller takes the service off the network, without stopping it, once its client lease has
-    /// passed since [`renewed`](Self::renewed). The node then stays Primary until the record names another owner.
+    /// Declares whether the caller takes the service off the network, without stopping it, once the
+    /// client lease has passed since [`renewed`](Self::renewed). If so, this node stays Primary
+    /// until the record names another owner.
     ///
     /// This has an effect only with two nodes: a third node that is still connected to this Primary
     /// would keep the standby from becoming Primary.
-    pub fn set_leaves_network(&mut self, leaves: bool) {
-        self.leaves_network = leaves && self.has_two_nodes();
+    pub fn set_leaves_network(&mut self, leaves_network: bool) {
+        self.leaves_network = leaves_network && self.has_two_nodes();
     }
 
-    /// Reports the last read of the engine; `None` if the other node has promised no client lease. This node then
-    /// takes over once that lease has passed, even if the owner's lease has not.
+    /// Reports the peer's last renewal, as the last read of the engine shows it. Pass `None` if the
+    /// peer has promised no client lease. With a report, this node takes over once the peer's
+    /// client lease has ended, even if the owner's lease has not.
     ///
     /// Report each read before the next [`poll`](Self::poll), and read again after a takeover of the record. Only that
     /// read shows all renewals of the former owner.
@@ -66,9 +70,10 @@ impl Agent {
         if self.lease.is_some() && self.peer_silence.is_some() {
             return;
         }
-        let revision = self.last_record.map(|seen| seen.revision);
-        self.peer_silence =
-            silence.filter(|silence| Some(silence.revision) == revision && self.has_two_nodes());
+        let last_record_revision = self.last_record.map(|last_record| last_record.revision);
+        self.peer_silence = silence.filter(|silence| {
+            Some(silence.revision) == last_record_revision && self.has_two_nodes()
+        });
     }
 
     /// When the peer's client lease ends unless the peer renews it. The peer has promised to answer
@@ -80,7 +85,10 @@ impl Agent {
 
     /// Whether the peer is disconnected and its client lease has ended.
     pub(super) fn has_peer_client_lease_ended(&self, now: Duration, drbd: &Drbd) -> bool {
-        drbd.connected.is_empty() && self.peer_client_lease_ends_at().is_some_and(|at| now >= at)
+        drbd.connected.is_empty()
+            && self
+                .peer_client_lease_ends_at()
+                .is_some_and(|ends_at| now >= ends_at)
     }
 
     pub(super) fn has_two_nodes(&self) -> bool {

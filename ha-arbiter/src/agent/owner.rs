@@ -26,13 +26,17 @@ use crate::refused::Refused;
 
 impl Agent {
     /// Checks that this node, which is Primary, may continue to answer clients.
-    pub(super) fn may_stay_primary(&self, now: Duration, has_data: bool) -> Result<(), Refused> {
-        if let Some(seen) = self.last_record {
-            Refused::NotOwner.unless(seen.record.owner == self.me)?;
+    pub(super) fn may_stay_primary(
+        &self,
+        now: Duration,
+        any_disk_is_clean: bool,
+    ) -> Result<(), Refused> {
+        if let Some(last_record) = self.last_record {
+            Refused::NotOwner.unless(last_record.record.owner == self.me)?;
         }
-        Refused::NoData.unless(has_data)?;
-        let has_evidence = now + self.config.stop < self.until() || self.is_confirming(now);
-        Refused::EvidenceOver.unless(has_evidence || self.leaves_network)
+        Refused::NoData.unless(any_disk_is_clean)?;
+        let has_lease_time_left = now + self.config.stop < self.until() || self.is_confirming(now);
+        Refused::EvidenceOver.unless(has_lease_time_left || self.leaves_network)
     }
 
     /// Whether the lease leaves time for one more request, the renewal after it, and stepping down.
@@ -45,14 +49,16 @@ impl Agent {
         &mut self,
         now: Duration,
         drbd: &Drbd,
-        seen: &VersionedRecord,
+        last_record: &VersionedRecord,
         has_unused_response: bool,
     ) -> Result<Action, Refused> {
         if !drbd.primary
-            && let Err(why) = self.check_fit_to_serve(drbd, seen)
+            && let Err(why) = self.check_fit_to_serve(drbd, last_record)
         {
-            if self.switchover_target.is_none() && self.has_all_acknowledged_writes(drbd, seen) {
-                let swap = seen.swap_to_take_over(self.me, self.config.lease, true)?;
+            if self.switchover_target.is_none()
+                && self.has_all_acknowledged_writes(drbd, last_record)
+            {
+                let swap = last_record.swap_to_take_over(self.me, self.config.lease, true)?;
                 return Ok(self.start_request(now, Request::Acquire(swap)));
             }
             // This node cannot serve, so it stops renewing: a standby can take over only after the
@@ -60,8 +66,8 @@ impl Agent {
             self.lease = None;
             // A requested switchover still completes although this node cannot serve, for example
             // because its disk has failed.
-            if let Some(to) = self.switchover_target.take() {
-                let mut swap = self.switchover_swap(to, drbd, seen)?;
+            if let Some(target) = self.switchover_target.take() {
+                let mut swap = self.switchover_swap(target, drbd, last_record)?;
                 swap.record.current = swap.record.current.without(self.me);
                 return Ok(self.start_request(now, Request::Release(swap)));
             }
@@ -74,25 +80,26 @@ impl Agent {
         let Some(lease) = self.lease else {
             return Ok(self.start_request(
                 now,
-                Request::Acquire(seen.swap_to_reacquire(self.config.lease)),
+                Request::Acquire(last_record.swap_to_reacquire(self.config.lease)),
             ));
         };
         if now < self.next_request_due_at(self.confirmed_renewal_at, self.config.renew) {
-            return self.next_owner_step(now, drbd, seen);
+            return self.next_owner_step(now, drbd, last_record);
         }
         // A lease renewal is due, but one other step may go first: a request, or the local action
         // that the last response permits. Otherwise a slow engine would leave the owner time for
         // nothing but renewals.
-        let step_first = match self.just_written_current_nodes {
+        let may_step_before_renewal = match self.just_written_current_nodes {
             Some(_) => drbd.frozen || !drbd.serving,
             None => self.has_time_for_request_before_renewal(now),
         };
-        if has_unused_response && step_first {
-            let switching = self.switchover_target.is_some();
-            let step = self.next_owner_step(now, drbd, seen);
-            // Return the step instead of renewing if it does something. During a switchover return
-            // a refusal too, because `next_owner_step` reports it only once.
-            if switching || !matches!(step, Ok(Action::Wait(_)) | Err(_)) {
+        if has_unused_response && may_step_before_renewal {
+            let is_switchover_requested = self.switchover_target.is_some();
+            let step = self.next_owner_step(now, drbd, last_record);
+            // Return the step instead of renewing if the step is an action other than waiting.
+            // During a switchover return a refusal too, because `next_owner_step` reports that
+            // refusal only once.
+            if is_switchover_requested || !matches!(step, Ok(Action::Wait(_)) | Err(_)) {
                 self.renewal_postponed = self.pending_request.is_none();
                 return step;
             }
@@ -105,14 +112,14 @@ impl Agent {
         &mut self,
         now: Duration,
         drbd: &Drbd,
-        seen: &VersionedRecord,
+        last_record: &VersionedRecord,
     ) -> Result<Action, Refused> {
-        if let Some(to) = self.switchover_target {
-            return match self.switchover_swap(to, drbd, seen) {
+        if let Some(target) = self.switchover_target {
+            return match self.switchover_swap(target, drbd, last_record) {
                 // The service still writes while it stops for the switchover, so a node whose disk
                 // has failed must first be removed from the current nodes (rule 7).
-                Ok(_) if drbd.serving && !seen.record.current.is_within(drbd.clean) => {
-                    self.update_current_nodes(now, drbd, seen)
+                Ok(_) if drbd.serving && !last_record.record.current.is_within(drbd.clean) => {
+                    self.update_current_nodes(now, drbd, last_record)
                 }
                 Ok(_) if drbd.primary => Ok(Action::LetGo(Refused::NotOwner)),
                 Ok(swap) => Ok(self.start_request(now, Request::Release(swap))),
@@ -123,29 +130,33 @@ impl Agent {
             };
         }
         match drbd {
-            Drbd { frozen: true, .. } => self.resume_suspended_io(now, drbd, seen),
-            Drbd { serving: true, .. } => self.update_current_nodes(now, drbd, seen),
-            _ => self.prepare_to_serve(now, drbd, seen),
+            Drbd { frozen: true, .. } => self.resume_suspended_io(now, drbd, last_record),
+            Drbd { serving: true, .. } => self.update_current_nodes(now, drbd, last_record),
+            _ => self.prepare_to_serve(now, drbd, last_record),
         }
     }
 
-    /// Returns the swap that makes `to` the owner. It is refused unless `to` is a current peer with
-    /// an UpToDate disk and I/O is not suspended (rule 6).
+    /// Returns the swap that makes `target` the owner. The swap is refused unless `target` is a
+    /// current peer with an UpToDate disk and I/O is not suspended (rule 6).
     fn switchover_swap(
         &self,
-        to: Node,
+        target: Node,
         drbd: &Drbd,
-        seen: &VersionedRecord,
+        last_record: &VersionedRecord,
     ) -> Result<Swap, Refused> {
-        let swap = seen.swap_to_hand_over(to)?;
-        Refused::TargetNotReady.unless(to != self.me && drbd.clean.contains(to))?;
+        let swap = last_record.swap_to_hand_over(target)?;
+        Refused::TargetNotReady.unless(target != self.me && drbd.clean.contains(target))?;
         Refused::WritesWait.unless(!drbd.frozen)?;
         Ok(swap)
     }
 
     /// Checks that this node is recorded as current and that its disk is UpToDate.
-    fn check_fit_to_serve(&self, drbd: &Drbd, seen: &VersionedRecord) -> Result<(), Refused> {
-        Refused::NotCurrent.unless(seen.record.current.contains(self.me))?;
+    fn check_fit_to_serve(
+        &self,
+        drbd: &Drbd,
+        last_record: &VersionedRecord,
+    ) -> Result<(), Refused> {
+        Refused::NotCurrent.unless(last_record.record.current.contains(self.me))?;
         Refused::DiskNotUpToDate.unless(drbd.clean.contains(self.me))
     }
 
@@ -155,7 +166,7 @@ impl Agent {
         &mut self,
         now: Duration,
         drbd: &Drbd,
-        seen: &VersionedRecord,
+        last_record: &VersionedRecord,
     ) -> Result<Action, Refused> {
         if self.just_written_current_nodes.take() == Some(Nodes::only(self.me)) {
             return Ok(Action::ResumeIo);
@@ -163,7 +174,7 @@ impl Agent {
         // Record all peers as outdated, even the connected ones. One of them may be lost just
         // before resume-io, which would then also release the writes that wait for that peer.
         // `update_current_nodes` adds the connected peers again afterwards.
-        let swap = seen.swap_to_outdate(self.me, self.config.nodes.without(self.me))?;
+        let swap = last_record.swap_to_outdate(self.me, self.config.nodes.without(self.me))?;
         Refused::DiskNotUpToDate.unless(drbd.clean.contains(self.me))?;
         Ok(self.start_request(now, Request::MarkOutdated(swap)))
     }
@@ -174,15 +185,15 @@ impl Agent {
         &mut self,
         now: Duration,
         drbd: &Drbd,
-        seen: &VersionedRecord,
+        last_record: &VersionedRecord,
     ) -> Result<Action, Refused> {
         self.just_written_current_nodes = None;
-        let current = seen.record.current;
+        let current_nodes = last_record.record.current;
         // DRBD continues without a failed disk, or a node that has shut down cleanly, and does not
         // call the fence-peer handler. So the agent must record those changes.
-        if drbd.clean != current {
-            let swap = seen.swap_to_set_current(drbd.clean)?;
-            let request = if drbd.clean.is_within(current) {
+        if drbd.clean != current_nodes {
+            let swap = last_record.swap_to_set_current(drbd.clean)?;
+            let request = if drbd.clean.is_within(current_nodes) {
                 Request::MarkOutdated(swap)
             } else {
                 Request::MarkCurrent(swap)
@@ -203,16 +214,17 @@ impl Agent {
         &mut self,
         now: Duration,
         drbd: &Drbd,
-        seen: &VersionedRecord,
+        last_record: &VersionedRecord,
     ) -> Result<Action, Refused> {
         Refused::PeerPrimary.unless(drbd.primaries.is_empty())?;
         // A connected Secondary cannot be serving. A disconnected peer may be, until its lease has
         // expired or it is fenced.
-        let others = self.config.nodes.without(self.me);
-        let lost = others.but(drbd.connected);
-        let peer_leases_ended = now >= self.takeover_wait_started_at + seen.record.lease
+        let peers = self.config.nodes.without(self.me);
+        let disconnected_peers = peers.but(drbd.connected);
+        let peer_leases_ended = now >= self.takeover_wait_started_at + last_record.record.lease
             || self.has_peer_client_lease_ended(now, drbd);
-        Refused::MaySpeak.unless(lost.but(self.fenced_nodes).is_empty() || peer_leases_ended)?;
+        Refused::MaySpeak
+            .unless(disconnected_peers.but(self.fenced_nodes).is_empty() || peer_leases_ended)?;
         Refused::EvidenceOver.unless(now + self.config.stop < self.until())?;
         if !drbd.primary {
             self.just_written_current_nodes = None;
@@ -223,18 +235,19 @@ impl Agent {
         // The fence-peer handler does not cover them all: DRBD does not call it for a connected
         // peer that is resyncing, nor for a peer that it considers Outdated, which may since have
         // become current under another owner.
-        let behind = others.but(drbd.clean);
-        let excludes_behind = |current: Nodes| current.among(behind).is_empty();
+        let lagging_peers = peers.but(drbd.clean);
+        let excludes_lagging_peers =
+            |current_nodes: Nodes| current_nodes.among(lagging_peers).is_empty();
         if self
             .just_written_current_nodes
             .take()
-            .is_some_and(excludes_behind)
+            .is_some_and(excludes_lagging_peers)
         {
             return Ok(Action::Serve);
         }
         Ok(self.start_request(
             now,
-            Request::MarkOutdated(seen.swap_to_outdate(self.me, behind)?),
+            Request::MarkOutdated(last_record.swap_to_outdate(self.me, lagging_peers)?),
         ))
     }
 }

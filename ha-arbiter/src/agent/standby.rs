@@ -23,16 +23,16 @@ impl Agent {
         &mut self,
         now: Duration,
         drbd: &Drbd,
-        seen: &VersionedRecord,
+        last_record: &VersionedRecord,
         has_unused_response: bool,
     ) -> Result<Action, Refused> {
-        let read_due =
+        let is_read_due =
             now >= self.next_request_due_at(self.record_read_at, self.standby_read_interval());
-        match self.takeover_swap(now, drbd, seen) {
-            Ok(swap) if has_unused_response || !read_due => {
+        match self.takeover_swap(now, drbd, last_record) {
+            Ok(swap) if has_unused_response || !is_read_due => {
                 Ok(self.start_request(now, Request::Acquire(swap)))
             }
-            Err(why) if !read_due => Err(why),
+            Err(why) if !is_read_due => Err(why),
             _ => Ok(self.start_request(now, Request::Observe)),
         }
     }
@@ -51,15 +51,21 @@ impl Agent {
     ///
     /// This requires that all nodes are connected and none is Primary. No node can then write
     /// without first changing the record, which would make this node's swap fail.
-    pub(super) fn has_all_acknowledged_writes(&self, drbd: &Drbd, seen: &VersionedRecord) -> bool {
-        let sees_all = self.config.nodes.without(self.me).is_within(drbd.connected);
+    pub(super) fn has_all_acknowledged_writes(
+        &self,
+        drbd: &Drbd,
+        last_record: &VersionedRecord,
+    ) -> bool {
+        let all_peers_connected = self.config.nodes.without(self.me).is_within(drbd.connected);
         #[cfg(test)]
-        let sees_all =
-            sees_all || crate::check::is_rule_broken(crate::check::Broken::InSyncWithOnePeer);
-        sees_all
+        let all_peers_connected = all_peers_connected
+            || crate::check::is_rule_broken(
+                crate::check::BrokenRule::TakeoverWithoutSeeingAllPeers,
+            );
+        all_peers_connected
             && drbd.primaries.is_empty()
             && drbd.clean.contains(self.me)
-            && !seen.record.current.among(drbd.clean).is_empty()
+            && !last_record.record.current.among(drbd.clean).is_empty()
     }
 
     /// Returns the swap that makes this node the owner, or the reason why it may not take over yet
@@ -68,26 +74,26 @@ impl Agent {
         &self,
         now: Duration,
         drbd: &Drbd,
-        seen: &VersionedRecord,
+        last_record: &VersionedRecord,
     ) -> Result<Swap, Refused> {
-        let swap = seen.swap_to_take_over(
+        let swap = last_record.swap_to_take_over(
             self.me,
             self.config.lease,
-            self.has_all_acknowledged_writes(drbd, seen),
+            self.has_all_acknowledged_writes(drbd, last_record),
         )?;
         Refused::DiskNotUpToDate.unless(drbd.clean.contains(self.me))?;
         Refused::PeerPrimary.unless(drbd.primaries.is_empty())?;
-        if !self.fenced_nodes.contains(seen.record.owner)
+        if !self.fenced_nodes.contains(last_record.record.owner)
             && !self.has_peer_client_lease_ended(now, drbd)
         {
-            Refused::LeaseHeld.unless(!seen.held)?;
+            Refused::LeaseHeld.unless(!last_record.held)?;
             // A connected owner is alive and may be about to start the service, for example just
             // after a switchover to it. So this standby waits one more lease before it takes over,
             // unless the owner is not recorded as current and therefore cannot serve.
             let owner_is_alive = drbd
                 .connected
-                .among(seen.record.current)
-                .contains(seen.record.owner);
+                .among(last_record.record.current)
+                .contains(last_record.record.owner);
             let extra_wait = if owner_is_alive {
                 self.config.lease
             } else {

@@ -8,15 +8,15 @@ use super::world::{Bounds, Event, World};
 /// The result of a search.
 #[derive(Debug)]
 pub(crate) struct SearchResult {
-    pub(crate) states: usize,
+    pub(crate) state_count: usize,
     /// The maximum number of events between the start and a state.
     pub(crate) depth: u32,
     /// The violated property, and the shortest sequence of events that violates it.
     pub(crate) violation: Option<(&'static str, Vec<Event>)>,
 }
 
-/// Hashes whole words. States are identified by 64 bits: among ten million, two are confused with a probability of 3 in
-/// a million.
+/// Hashes a state in 64-bit words. The search identifies a state by this 64-bit hash alone: among
+/// ten million states, the probability of a collision is 3 in a million.
 #[derive(Default)]
 struct StateHasher(u64);
 
@@ -87,78 +87,78 @@ type VisitedStates = HashSet<u64, BuildHasherDefault<IdentityHasher>>;
 /// predecessor's successors.
 type StateOrigin = (u32, u16);
 
-/// Searches for a forbidden state.
+/// Searches for a state that violates a safety property.
 pub(crate) fn check_safety<const N: usize>(bounds: &Bounds) -> SearchResult {
-    let start = World::<N>::start(bounds);
-    let mut visited = VisitedStates::default();
-    visited.insert(state_hash(&start));
+    let initial_state = World::<N>::start(bounds);
+    let mut visited_states = VisitedStates::default();
+    visited_states.insert(state_hash(&initial_state));
     let mut origins: Vec<StateOrigin> = vec![(0, 0)];
-    let mut queue = VecDeque::from([(0, 0, start)]);
+    let mut queue = VecDeque::from([(0, 0, initial_state)]);
     let mut depth = 0;
-    while let Some((at, distance, world)) = queue.pop_front() {
+    while let Some((state_index, distance, world)) = queue.pop_front() {
         depth = distance;
         if distance == bounds.max_events {
             break;
         }
-        let (mut nth, mut violation) = (0, None);
-        world.for_each_successor(bounds, |_, next| {
-            if violation.is_none() && visited.insert(state_hash(&next)) {
-                violation = next.violation(bounds);
-                queue.push_back((origins.len() as u32, distance + 1, next));
-                origins.push((at, nth));
+        let (mut successor_index, mut violation) = (0, None);
+        world.for_each_successor(bounds, |_, successor| {
+            if violation.is_none() && visited_states.insert(state_hash(&successor)) {
+                violation = successor.violation(bounds);
+                queue.push_back((origins.len() as u32, distance + 1, successor));
+                origins.push((state_index, successor_index));
             }
-            nth += 1;
+            successor_index += 1;
         });
         if let Some(violation) = violation {
             let (events, _) = path_from_start::<N>(bounds, &origins, origins.len() - 1);
             return SearchResult {
-                states: origins.len(),
+                state_count: origins.len(),
                 depth: depth + 1,
                 violation: Some((violation, events)),
             };
         }
     }
     SearchResult {
-        states: origins.len(),
+        state_count: origins.len(),
         depth,
         violation: None,
     }
 }
 
-/// Returns the events that lead from the initial state to the state with index `to`, and that
-/// state.
+/// Returns the events that lead from the initial state to the state with index `target_index`, and
+/// that state.
 fn path_from_start<const N: usize>(
     bounds: &Bounds,
     origins: &[StateOrigin],
-    to: usize,
+    target_index: usize,
 ) -> (Vec<Event>, World<N>) {
-    replay_path(bounds, World::start(bounds), origins, to, 0)
+    replay_path(bounds, World::start(bounds), origins, target_index, 0)
 }
 
-/// Replays the events from `start`, whose index is `start_index`, to the state with index `to`.
-/// Returns the events and the final state.
+/// Replays the events from `start`, whose index is `start_index`, to the state with index
+/// `target_index`. Returns the events and the final state.
 fn replay_path<const N: usize>(
     bounds: &Bounds,
     start: World<N>,
     origins: &[StateOrigin],
-    to: usize,
+    target_index: usize,
     start_index: usize,
 ) -> (Vec<Event>, World<N>) {
-    let (mut steps, mut at) = (Vec::new(), to);
-    while at != start_index {
-        steps.push(origins[at].1);
-        at = origins[at].0 as usize;
+    let (mut steps, mut state_index) = (Vec::new(), target_index);
+    while state_index != start_index {
+        steps.push(origins[state_index].1);
+        state_index = origins[state_index].0 as usize;
     }
     let (mut world, mut events) = (start, Vec::new());
     for step in steps.into_iter().rev() {
-        let (mut nth, mut taken) = (0, None);
+        let (mut successor_index, mut taken_transition) = (0, None);
         world.for_each_successor(bounds, |event, next| {
-            if nth == step {
-                taken = Some((event, next));
+            if successor_index == step {
+                taken_transition = Some((event, next));
             }
-            nth += 1;
+            successor_index += 1;
         });
-        let (event, next) = taken.expect("it was seen before");
+        let (event, next) = taken_transition.expect("it was seen before");
         events.push(event);
         world = next;
     }
@@ -171,51 +171,64 @@ fn replay_path<const N: usize>(
 /// Recovery requires that a serving state stays reachable from every later state. A node then
 /// serves eventually, provided that each step that stays possible is taken at some time.
 pub(crate) fn check_recovery<const N: usize>(bounds: &Bounds) -> SearchResult {
-    let start = World::<N>::start(bounds);
-    let mut visited = VisitedStates::default();
-    visited.insert(state_hash(&start));
+    let initial_state = World::<N>::start(bounds);
+    let mut visited_states = VisitedStates::default();
+    visited_states.insert(state_hash(&initial_state));
     let mut origins: Vec<StateOrigin> = vec![(0, 0)];
-    let mut queue = VecDeque::from([(0, 0, start)]);
-    let mut recovery = RecoveryGraph::default();
+    let mut queue = VecDeque::from([(0, 0, initial_state)]);
+    let mut recovery_graph = RecoveryGraph::default();
     let mut depth = 0;
-    while let Some((at, distance, world)) = queue.pop_front() {
+    while let Some((state_index, distance, world)) = queue.pop_front() {
         depth = distance;
         if distance == bounds.max_events {
             break;
         }
-        let mut nth = 0;
-        world.for_each_recovery_start_state(bounds, |healed| {
-            recovery.add_state(FAULT_SEARCH_INDEX_FLAG | at, nth, healed);
-            nth += 1;
+        let mut start_state_index = 0;
+        world.for_each_recovery_start_state(bounds, |start_state| {
+            recovery_graph.add_state(
+                FAULT_SEARCH_INDEX_FLAG | state_index,
+                start_state_index,
+                start_state,
+            );
+            start_state_index += 1;
         });
-        recovery.expand_queued_states(bounds);
-        let mut nth = 0;
-        world.for_each_successor(bounds, |_, next| {
-            if visited.insert(state_hash(&next)) {
-                queue.push_back((origins.len() as u32, distance + 1, next));
-                origins.push((at, nth));
+        recovery_graph.expand_queued_states(bounds);
+        let mut successor_index = 0;
+        world.for_each_successor(bounds, |_, successor| {
+            if visited_states.insert(state_hash(&successor)) {
+                queue.push_back((origins.len() as u32, distance + 1, successor));
+                origins.push((state_index, successor_index));
             }
-            nth += 1;
+            successor_index += 1;
         });
     }
-    let violation = recovery.find_stuck_state().map(|stuck| {
-        let mut first_index = stuck;
-        while recovery.origins[first_index].0 & FAULT_SEARCH_INDEX_FLAG == 0 {
-            first_index = recovery.origins[first_index].0 as usize;
+    let violation = recovery_graph.find_stuck_state().map(|stuck_index| {
+        let mut recovery_start_index = stuck_index;
+        while recovery_graph.origins[recovery_start_index].0 & FAULT_SEARCH_INDEX_FLAG == 0 {
+            recovery_start_index = recovery_graph.origins[recovery_start_index].0 as usize;
         }
-        let (at, nth) = recovery.origins[first_index];
-        let (mut events, faulty_world) =
-            path_from_start::<N>(bounds, &origins, (at & !FAULT_SEARCH_INDEX_FLAG) as usize);
-        let mut healed = Vec::new();
-        faulty_world.for_each_recovery_start_state(bounds, |world| healed.push(world));
-        events.push(("enough is back", nth as u8, 0));
-        let start = healed.swap_remove(usize::from(nth));
-        let (then, _) = replay_path(bounds, start, &recovery.origins, stuck, first_index);
-        events.extend(then);
+        let (state_index, start_state_index) = recovery_graph.origins[recovery_start_index];
+        let (mut events, faulty_world) = path_from_start::<N>(
+            bounds,
+            &origins,
+            (state_index & !FAULT_SEARCH_INDEX_FLAG) as usize,
+        );
+        let mut start_states = Vec::new();
+        faulty_world.for_each_recovery_start_state(bounds, |world| start_states.push(world));
+        events.push(("enough is back", start_state_index as u8, 0));
+        let start_state = start_states.swap_remove(usize::from(start_state_index));
+        let (recovery_events, _) = replay_path(
+            bounds,
+            start_state,
+            &recovery_graph.origins,
+            stuck_index,
+            recovery_start_index,
+        );
+        events.extend(recovery_events);
         ("nobody gets to serve again", events)
     });
     SearchResult {
-        states: visited.len() + recovery.origins.len(),
+        state_count: visited_states.len() + recovery_graph.origins.len(),
         depth,
         violation,
     }
@@ -248,25 +261,28 @@ impl<const N: usize> Default for RecoveryGraph<N> {
 }
 
 impl<const N: usize> RecoveryGraph<N> {
-    fn add_state(&mut self, from: u32, nth: u16, world: World<N>) {
-        let next = self.origins.len() as u32;
-        let number = *self.index_by_hash.entry(state_hash(&world)).or_insert(next);
-        if from & FAULT_SEARCH_INDEX_FLAG == 0 {
-            self.edges.push((from, number));
+    fn add_state(&mut self, predecessor_index: u32, successor_index: u16, world: World<N>) {
+        let next_free_index = self.origins.len() as u32;
+        let state_index = *self
+            .index_by_hash
+            .entry(state_hash(&world))
+            .or_insert(next_free_index);
+        if predecessor_index & FAULT_SEARCH_INDEX_FLAG == 0 {
+            self.edges.push((predecessor_index, state_index));
         }
-        if number == next {
-            self.origins.push((from, nth));
+        if state_index == next_free_index {
+            self.origins.push((predecessor_index, successor_index));
             self.is_serving_by_state.push(world.has_serving_owner());
-            self.queue.push_back((number, world));
+            self.queue.push_back((state_index, world));
         }
     }
 
     fn expand_queued_states(&mut self, bounds: &Bounds) {
-        while let Some((at, world)) = self.queue.pop_front() {
-            let mut nth = 0;
-            world.for_each_successor(bounds, |_, next| {
-                self.add_state(at, nth, next);
-                nth += 1;
+        while let Some((state_index, world)) = self.queue.pop_front() {
+            let mut successor_index = 0;
+            world.for_each_successor(bounds, |_, successor| {
+                self.add_state(state_index, successor_index, successor);
+                successor_index += 1;
             });
         }
     }
@@ -279,10 +295,10 @@ impl<const N: usize> RecoveryGraph<N> {
         }
         let mut can_recover = self.is_serving_by_state.clone();
         let mut queue: Vec<u32> = (0..can_recover.len() as u32)
-            .filter(|&at| can_recover[at as usize])
+            .filter(|&state_index| can_recover[state_index as usize])
             .collect();
-        while let Some(at) = queue.pop() {
-            for &from in &predecessors[at as usize] {
+        while let Some(state_index) = queue.pop() {
+            for &from in &predecessors[state_index as usize] {
                 if !std::mem::replace(&mut can_recover[from as usize], true) {
                     queue.push(from);
                 }

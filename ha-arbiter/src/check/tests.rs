@@ -1,6 +1,6 @@
 #![allow(clippy::panic, reason = "tests")]
 
-use super::Broken::{self, *};
+use super::BrokenRule::{self, *};
 use super::explore::{SearchResult, check_recovery, check_safety};
 use super::with_broken_rule;
 use super::world::{Bounds, UNLIMITED_FAULTS};
@@ -37,11 +37,14 @@ const CLIENT_LEASES: Bounds = Bounds {
 const README: &str = include_str!("../../README.md");
 
 /// Asserts that the search found no violation, and that the README has the right number of states.
-fn assert_no_violation(what: &str, seen: &SearchResult) {
-    let row = format!("| {what} | {} | {} |", seen.states, seen.depth);
+fn assert_no_violation(what: &str, search_result: &SearchResult) {
+    let row = format!(
+        "| {what} | {} | {} |",
+        search_result.state_count, search_result.depth
+    );
     eprintln!("{row}");
-    if let Some((wrong, events)) = &seen.violation {
-        panic!("{what}: {wrong}: {events:#?}");
+    if let Some((violated_property, events)) = &search_result.violation {
+        panic!("{what}: {violated_property}: {events:#?}");
     }
     assert!(
         README.contains(&row),
@@ -50,16 +53,22 @@ fn assert_no_violation(what: &str, seen: &SearchResult) {
 }
 
 /// Checks that the search detects each broken rule.
-fn assert_broken_rules_detected(cases: &[(Broken, Bounds)], search: fn(&Bounds) -> SearchResult) {
-    for (how, bounds) in cases {
-        let seen = with_broken_rule(*how, || search(bounds));
-        let Some((wrong, events)) = seen.violation else {
-            panic!("{how:?} went unnoticed in {} states", seen.states);
+fn assert_broken_rules_detected(
+    cases: &[(BrokenRule, Bounds)],
+    search: fn(&Bounds) -> SearchResult,
+) {
+    for (broken_rule, bounds) in cases {
+        let search_result = with_broken_rule(*broken_rule, || search(bounds));
+        let Some((violated_property, events)) = search_result.violation else {
+            panic!(
+                "{broken_rule:?} went unnoticed in {} states",
+                search_result.state_count
+            );
         };
         eprintln!(
-            "{how:?}: {wrong}, after {} events and {} states",
+            "{broken_rule:?}: {violated_property}, after {} events and {} states",
             events.len(),
-            seen.states
+            search_result.state_count
         );
     }
 }
@@ -152,8 +161,16 @@ fn a_broken_client_lease_lets_two_nodes_answer() {
         allows_clean_shutdowns: true,
         ..CLIENT_LEASES
     };
-    let cases = [SilenceNotReadAgain, RenewalUnseen, LostIsOutdated, NoMargin];
-    assert_broken_rules_detected(&cases.map(|how| (how, bounds)), check_safety::<2>);
+    let cases = [
+        PeerRenewalNotReadAgain,
+        RenewalInvisibleToPeers,
+        LostPeerCountsAsOutdated,
+        ClockDriftExceedsMargin,
+    ];
+    assert_broken_rules_detected(
+        &cases.map(|broken_rule| (broken_rule, bounds)),
+        check_safety::<2>,
+    );
 }
 
 #[test]
@@ -234,11 +251,14 @@ fn false_alarms_never_make_two_nodes_answer() {
 
 #[test]
 fn model_check_with_false_alarms_detects_a_broken_rule() {
-    let cases = [(NoFreeze, ANY_CLOCKS), (AlarmIsEvidence, TIMED)];
+    let cases = [
+        (IoNotSuspended, ANY_CLOCKS),
+        (MissedHeartbeatCountsAsFenced, TIMED),
+    ];
     assert_broken_rules_detected(
-        &cases.map(|(how, bounds)| {
+        &cases.map(|(broken_rule, bounds)| {
             (
-                how,
+                broken_rule,
                 Bounds {
                     allows_false_heartbeat_alarms: true,
                     ..bounds
@@ -269,23 +289,23 @@ fn model_check_finds_a_lost_write_for_each_broken_data_rule() {
         ..ANY_CLOCKS
     };
     let cases = [
-        (Comparison(Refused::NotCurrent), any),
-        (AnyoneOutdates, any),
-        (NoFreeze, any),
-        (AnyRevision, any),
-        (SameSetNotWritten, any),
-        (LookedBeforeRead, any),
-        (ResumedByReading, any),
-        (AnyTicket, any),
-        (OldVerdict, any),
+        (CheckSkipped(Refused::NotCurrent), any),
+        (NonOwnerOutdatesPeers, any),
+        (IoNotSuspended, any),
+        (RevisionNotCompared, any),
+        (UnchangedRecordNotWritten, any),
+        (DrbdReadBeforeRecord, any),
+        (IoResumedWithoutSwap, any),
+        (TicketNotCompared, any),
+        (StaleHandlerResultAccepted, any),
         // The peer can be switched on again, and the record would let it take over.
-        (OffIsOutdated, any),
-        (OwnDiskNotRecorded, allows_disk_failures),
+        (PoweredOffPeerCountsAsOutdated, any),
+        (OwnDiskFailureNotRecorded, allows_disk_failures),
         // This case breaks no rule. It shows a window that rule 7 does not cover.
-        (InTheWindow, allows_disk_failures),
+        (FaultBeforeDiskFailureRecorded, allows_disk_failures),
     ];
     assert_broken_rules_detected(&cases, check_safety::<2>);
-    assert_broken_rules_detected(&[(ResumedForTheLostOnly, any)], check_safety::<3>);
+    assert_broken_rules_detected(&[(OnlyLostPeersOutdated, any)], check_safety::<3>);
 }
 
 #[test]
@@ -300,28 +320,28 @@ fn model_check_finds_two_serving_nodes_for_each_broken_timing_rule() {
         ..TIMED
     };
     let cases = [
-        (Comparison(Refused::MaySpeak), one),
+        (CheckSkipped(Refused::MaySpeak), one),
         (NoWatchdog, one),
-        (KeepAliveAlone, one),
-        (NoMargin, one),
-        (CountedFromAnswer, one),
+        (RenewalWithoutHolderCheck, one),
+        (ClockDriftExceedsMargin, one),
+        (LeaseCountedFromResponse, one),
         (
-            LossNoticedLate,
+            LinkFailureNoticedLate,
             Bounds {
                 connection_renews_lease: true,
                 ..one
             },
         ),
         (
-            WaitNotBegunAgain,
+            TakeoverWaitNotRestarted,
             Bounds {
                 connection_renews_lease: true,
                 ..any
             },
         ),
-        (ServedUnconfirmed, any),
+        (ServesWithoutConfirmingRecord, any),
         (
-            OldProof,
+            StaleFencingEvidenceKept,
             Bounds {
                 allows_fencing: true,
                 ..any
@@ -333,7 +353,7 @@ fn model_check_finds_two_serving_nodes_for_each_broken_timing_rule() {
 
 #[test]
 fn model_check_finds_no_node_serving_if_io_is_never_resumed() {
-    assert_broken_rules_detected(&[(NeverResumed, ANY_CLOCKS)], check_recovery::<2>);
+    assert_broken_rules_detected(&[(IoNeverResumed, ANY_CLOCKS)], check_recovery::<2>);
 }
 
 #[test]
@@ -455,7 +475,10 @@ fn deep_model_check_finds_a_lost_write_if_three_nodes_trust_stale_state() {
         ..ANY_CLOCKS
     };
     assert_broken_rules_detected(
-        &[(ServedUnconfirmed, one), (InSyncWithOnePeer, one)],
+        &[
+            (ServesWithoutConfirmingRecord, one),
+            (TakeoverWithoutSeeingAllPeers, one),
+        ],
         check_safety::<3>,
     );
 }

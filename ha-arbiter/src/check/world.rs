@@ -1,4 +1,5 @@
-//! The environment of the state machines: nodes with DRBD, links, an engine, messages, clocks.
+//! Simulates the environment of the state machines: nodes with DRBD, links, an engine, messages and
+//! clocks.
 
 mod drbd;
 mod next;
@@ -9,7 +10,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Broken, is_rule_broken};
+use super::{BrokenRule, is_rule_broken};
 use crate::agent::{Action, Agent, Config, Drbd, PendingRequest, Silence, Ticket};
 use crate::engine::{Answer, Request};
 use crate::helper::{Helper, Step};
@@ -51,7 +52,7 @@ pub(crate) struct Bounds {
     pub(crate) connection_renews_lease: bool,
     /// Disks can fail.
     pub(crate) allows_disk_failures: bool,
-    /// An operator moves the service.
+    /// An operator can request a switchover.
     pub(crate) allows_switchovers: bool,
     /// A standby can power the owner off, and gets a confirmation that it is off.
     pub(crate) allows_fencing: bool,
@@ -106,11 +107,11 @@ struct HandlerCall {
 /// One simulated node: its DRBD state, its agent, and its messages in flight.
 #[derive(Clone, Debug, Hash)]
 struct Host {
-    up: bool,
-    primary: bool,
-    serving: bool,
+    is_up: bool,
+    is_primary: bool,
+    is_serving: bool,
     disk: Disk,
-    connected: Nodes,
+    connected_peers: Nodes,
     /// Peers whose connection has failed, but which DRBD still shows as connected.
     undetected_lost_peers: Nodes,
     /// Lost peers for which DRBD has suspended all writes.
@@ -126,10 +127,11 @@ struct Host {
     handler_call: Option<HandlerCall>,
     /// A request or response that its sender no longer waits for, but that may still arrive.
     abandoned_message: Option<Message>,
-    /// Fenced nodes whose evidence [`Broken::OldProof`] keeps after the record has changed.
+    /// Fenced nodes whose evidence [`BrokenRule::StaleFencingEvidenceKept`] keeps after the record
+    /// has changed.
     stale_fencing_evidence: Nodes,
-    /// The UpToDate nodes from before the record was read, which [`Broken::LookedBeforeRead`]
-    /// passes to the next poll.
+    /// The UpToDate nodes from before the record was read, which
+    /// [`BrokenRule::DrbdReadBeforeRecord`] passes to the next poll.
     clean_nodes_before_record_read: Option<Nodes>,
     clean_nodes_at_last_poll: Nodes,
     /// When the engine last confirmed a lease renewal of this node. This time follows the clock of
@@ -145,19 +147,19 @@ impl Host {
     }
 
     fn answers_clients(&self, bounds: &Bounds) -> bool {
-        let ends = self.agent.renewed() + CLIENT_LEASE - self.agent.config.margin;
-        self.serving && (NOW < ends || !bounds.has_client_lease(self.agent.me))
+        let client_lease_ends_at = self.agent.renewed() + CLIENT_LEASE - self.agent.config.margin;
+        self.is_serving && (NOW < client_lease_ends_at || !bounds.has_client_lease(self.agent.me))
     }
 
     fn acknowledges_writes(&self) -> bool {
-        self.serving && self.io_suspended_for_peers.is_empty()
+        self.is_serving && self.io_suspended_for_peers.is_empty()
     }
 
     /// Stops waiting for a message. A request may still reach the engine later.
-    fn abandon_message(&mut self, mail: Option<Message>) {
-        match mail {
-            Some(Message::FromEngine(..)) if !is_rule_broken(Broken::AnyTicket) => {}
-            Some(mail) => self.abandoned_message = Some(mail),
+    fn abandon_message(&mut self, message: Option<Message>) {
+        match message {
+            Some(Message::FromEngine(..)) if !is_rule_broken(BrokenRule::TicketNotCompared) => {}
+            Some(message) => self.abandoned_message = Some(message),
             None => {}
         }
     }
@@ -167,22 +169,22 @@ impl Host {
         self.abandon_message(call.map(|call| call.message));
     }
 
-    /// Applies `change` to the current nodes, and puts the result into the agent's `MarkOutdated`
-    /// request. Other actions are returned unchanged.
+    /// Applies `change_current_nodes` to the current nodes, and puts the result into the agent's
+    /// `MarkOutdated` request. Other actions are returned unchanged.
     fn rewrite_outdate_request(
         &mut self,
         action: Action,
-        change: impl Fn(Nodes) -> Nodes,
+        change_current_nodes: impl Fn(Nodes) -> Nodes,
     ) -> Action {
-        let (Action::Ask(ticket, Request::MarkOutdated(mut swap)), Some(seen)) =
+        let (Action::Ask(ticket, Request::MarkOutdated(mut swap)), Some(last_record)) =
             (action, self.agent.last_record)
         else {
             return action;
         };
-        swap.record.current = change(seen.record.current);
+        swap.record.current = change_current_nodes(last_record.record.current);
         let request = Request::MarkOutdated(swap);
-        if let Some(asked) = &mut self.agent.pending_request {
-            asked.request = request;
+        if let Some(pending_request) = &mut self.agent.pending_request {
+            pending_request.request = request;
         }
         Action::Ask(ticket, request)
     }
@@ -191,63 +193,69 @@ impl Host {
     /// leaves only itself current when it takes over, and never adds and removes nodes in one
     /// change.
     fn convert_to_old_release_action(&mut self, action: Action) -> Action {
-        let (Action::Ask(ticket, request), Some(seen)) = (action, self.agent.last_record) else {
+        let (Action::Ask(ticket, request), Some(last_record)) = (action, self.agent.last_record)
+        else {
             return action;
         };
-        let (me, current) = (self.agent.me, seen.record.current);
-        let with_current = |mut swap: Swap, current: Nodes| {
-            swap.record.current = current;
-            Some(swap).filter(|_| !current.is_empty())
+        let (me, current_nodes) = (self.agent.me, last_record.record.current);
+        let with_current_nodes = |mut swap: Swap, current_nodes: Nodes| {
+            swap.record.current = current_nodes;
+            Some(swap).filter(|_| !current_nodes.is_empty())
         };
-        let released = match request {
-            Request::Acquire(_) if !current.contains(me) && !self.primary => None,
-            Request::Acquire(swap) if seen.record.owner != me => {
-                with_current(swap, Nodes::only(me)).map(Request::Acquire)
+        let old_release_request = match request {
+            Request::Acquire(_) if !current_nodes.contains(me) && !self.is_primary => None,
+            Request::Acquire(swap) if last_record.record.owner != me => {
+                with_current_nodes(swap, Nodes::only(me)).map(Request::Acquire)
             }
-            Request::MarkCurrent(swap) if !current.is_within(swap.record.current) => {
-                with_current(swap, current.among(swap.record.current)).map(Request::MarkOutdated)
+            Request::MarkCurrent(swap) if !current_nodes.is_within(swap.record.current) => {
+                with_current_nodes(swap, current_nodes.among(swap.record.current))
+                    .map(Request::MarkOutdated)
             }
             _ => Some(request),
         };
-        let asked = self.agent.pending_request.take().zip(released);
+        let pending_and_old_request = self.agent.pending_request.take().zip(old_release_request);
         self.agent.pending_request =
-            asked.map(|(asked, request)| PendingRequest { request, ..asked });
-        released.map_or(Action::Wait(None), |request| Action::Ask(ticket, request))
+            pending_and_old_request.map(|(pending, request)| PendingRequest { request, ..pending });
+        old_release_request.map_or(Action::Wait(None), |request| Action::Ask(ticket, request))
     }
 
     /// Injects those broken rules that take effect when the agent has read the record.
     fn inject_bugs_after_record_read(&mut self) {
-        let Some(seen) = self.agent.last_record else {
+        let Some(last_record) = self.agent.last_record else {
             return;
         };
-        if is_rule_broken(Broken::OldProof) {
+        if is_rule_broken(BrokenRule::StaleFencingEvidenceKept) {
             for node in self.stale_fencing_evidence.iter() {
-                self.agent.proved_off(node, seen.revision);
+                self.agent.proved_off(node, last_record.revision);
             }
         }
-        if is_rule_broken(Broken::LookedBeforeRead) {
+        if is_rule_broken(BrokenRule::DrbdReadBeforeRecord) {
             self.clean_nodes_before_record_read = Some(self.clean_nodes_at_last_poll);
         }
-        if is_rule_broken(Broken::ResumedByReading) {
-            self.agent.just_written_current_nodes = Some(seen.record.current);
+        if is_rule_broken(BrokenRule::IoResumedWithoutSwap) {
+            self.agent.just_written_current_nodes = Some(last_record.record.current);
         }
     }
 
-    /// The agent is killed, and a new one starts.
-    fn restart_agent(&mut self, renewed: Duration) {
-        let mail = self.agent_message.take();
-        self.abandon_message(mail);
+    /// Kills the agent and starts a new one, which finds `last_renewal_at` as its stored renewal.
+    fn restart_agent(&mut self, last_renewal_at: Duration) {
+        let message = self.agent_message.take();
+        self.abandon_message(message);
         self.started_action = None;
         self.clean_nodes_before_record_read = None;
         self.stale_fencing_evidence = Nodes::NONE;
-        self.agent = Agent::new(self.agent.me, Arc::clone(&self.agent.config), renewed);
+        self.agent = Agent::new(
+            self.agent.me,
+            Arc::clone(&self.agent.config),
+            last_renewal_at,
+        );
     }
 }
 
 /// One state of the model: the engine, all nodes, and where the acknowledged writes are.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct World<const N: usize> {
-    arbiter: Memory,
+    engine: Memory,
     hosts: [Host; N],
     /// Bit `s` is set if some acknowledged write is on exactly the disks of the node set `s`, where
     /// `s` is a result of [`node_bits`]. Writes that are on all disks are not tracked.
@@ -264,8 +272,8 @@ pub(crate) struct World<const N: usize> {
 /// An event in a counterexample: its description, and the indexes of the nodes involved.
 pub(crate) type Event = (&'static str, u8, u8);
 
-fn node(place: usize) -> Node {
-    Node::new(place as u8).expect("few nodes")
+fn node(index: usize) -> Node {
+    Node::new(index as u8).expect("few nodes")
 }
 
 fn node_bits(nodes: Nodes) -> u8 {
@@ -278,13 +286,13 @@ impl<const N: usize> World<N> {
     fn agent_config(bounds: &Bounds) -> Config {
         let seconds = Duration::from_secs;
         let nodes = (0..N).map(node).collect();
-        // `Broken::CountedFromAnswer` runs with a clock margin of zero, because the search then
-        // finds its violation sooner.
-        let exact = is_rule_broken(Broken::CountedFromAnswer);
+        // `BrokenRule::LeaseCountedFromResponse` runs with a clock margin of zero, because the
+        // search then finds its violation sooner.
+        let has_zero_margin = is_rule_broken(BrokenRule::LeaseCountedFromResponse);
         let config = Config {
             nodes,
             lease: seconds(if bounds.connection_renews_lease { 4 } else { 3 }),
-            margin: seconds(u64::from(!exact)),
+            margin: seconds(u64::from(!has_zero_margin)),
             stop: Duration::ZERO,
             renew: seconds(1),
             patience: Duration::ZERO,
@@ -305,16 +313,16 @@ impl<const N: usize> World<N> {
     /// Returns the initial state, in which all nodes are connected and node 0 serves.
     pub(crate) fn start(bounds: &Bounds) -> Self {
         let config = Arc::new(Self::agent_config(bounds));
-        let all: Nodes = config.nodes;
-        let mut arbiter = Memory::new();
-        arbiter.record = Some(Swap::first(node(0), all, config.lease).record);
-        arbiter.revision = Revision(1);
+        let all_nodes: Nodes = config.nodes;
+        let mut engine = Memory::new();
+        engine.record = Some(Swap::first(node(0), all_nodes, config.lease).record);
+        engine.revision = Revision(1);
         let hosts = std::array::from_fn(|i| Host {
-            up: true,
-            primary: i == 0,
-            serving: i == 0,
+            is_up: true,
+            is_primary: i == 0,
+            is_serving: i == 0,
             disk: Disk::UpToDate,
-            connected: all.without(node(i)),
+            connected_peers: all_nodes.without(node(i)),
             undetected_lost_peers: Nodes::NONE,
             io_suspended_for_peers: Nodes::NONE,
             outdated_peers: Nodes::NONE,
@@ -333,40 +341,43 @@ impl<const N: usize> World<N> {
             clean_nodes_at_last_poll: Nodes::NONE,
             engine_confirmed_renewal_at: if i == 0 { NOW } else { LONG_AGO },
         });
-        arbiter.lease = Some(Lease(1));
+        engine.lease = Some(Lease(1));
         let mut world = World {
-            arbiter,
+            engine,
             hosts,
             write_holder_set_mask: 0,
             faults_left: bounds.max_faults,
-            clock_may_lag: bounds.bounded_clocks && !is_rule_broken(Broken::CountedFromAnswer),
+            clock_may_lag: bounds.bounded_clocks
+                && !is_rule_broken(BrokenRule::LeaseCountedFromResponse),
             recovery_allows_reconnects: None,
         };
-        let seen = world.arbiter.record.map(|record| VersionedRecord {
+        let initial_record = world.engine.record.map(|record| VersionedRecord {
             record,
             revision: Revision(1),
             held: true,
         });
         let owner = &mut world.hosts[0].agent;
-        (owner.last_record, owner.lease, owner.confirmed_renewal_at) = (seen, Some(Lease(1)), NOW);
+        (owner.last_record, owner.lease, owner.confirmed_renewal_at) =
+            (initial_record, Some(Lease(1)), NOW);
         world.normalize(bounds);
         world
     }
 
     /// Describes the safety property that this state violates, if any.
     pub(crate) fn violation(&self, bounds: &Bounds) -> Option<&'static str> {
-        let count = |fits: fn(&Host) -> bool| self.hosts.iter().filter(|host| fits(host)).count();
+        let count_hosts =
+            |predicate: fn(&Host) -> bool| self.hosts.iter().filter(|host| predicate(host)).count();
         if bounds.bounded_clocks {
             // With bounded clocks, check only that at most one node answers clients. The searches
             // with arbitrary clocks check for lost writes.
-            let answering = self
+            let answering_hosts = self
                 .hosts
                 .iter()
                 .filter(|host| host.answers_clients(bounds));
-            return (answering.count() > 1).then_some("two nodes answer clients");
+            return (answering_hosts.count() > 1).then_some("two nodes answer clients");
         }
-        let current = self
-            .arbiter
+        let current_node_bits = self
+            .engine
             .record
             .map_or(0, |record| node_bits(record.current));
         for holders in (0..Self::ALL_NODE_BITS)
@@ -375,7 +386,7 @@ impl<const N: usize> World<N> {
             if holders == 0 {
                 return Some("an acknowledged write is on no disk any more");
             }
-            if !bounds.allows_disk_failures && current & !holders != 0 {
+            if !bounds.allows_disk_failures && current_node_bits & !holders != 0 {
                 return Some("a node is recorded as current and lacks an acknowledged write");
             }
             for host in self.hosts.iter().filter(|host| host.acknowledges_writes()) {
@@ -384,7 +395,7 @@ impl<const N: usize> World<N> {
                 }
             }
         }
-        if count(Host::acknowledges_writes) > 1 {
+        if count_hosts(Host::acknowledges_writes) > 1 {
             return Some("two nodes acknowledge writes");
         }
         None
@@ -393,17 +404,17 @@ impl<const N: usize> World<N> {
     /// Whether the owner acknowledges writes and holds the lease, so that it will continue to
     /// serve.
     pub(crate) fn has_serving_owner(&self) -> bool {
-        let Some(record) = self.arbiter.record else {
+        let Some(record) = self.engine.record else {
             return false;
         };
         let owner = &self.hosts[usize::from(record.owner.place())];
-        let all = owner.agent.config.nodes;
+        let all_nodes = owner.agent.config.nodes;
         owner.acknowledges_writes()
             // When the links may return, recovery also requires that every node is current again.
-            && (self.recovery_allows_reconnects != Some(true) || record.current == all)
+            && (self.recovery_allows_reconnects != Some(true) || record.current == all_nodes)
             && !self.disks_read_by(owner).is_empty()
             && owner.agent.lease.is_some()
-            && owner.agent.lease == self.arbiter.lease
+            && owner.agent.lease == self.engine.lease
     }
 
     /// The disks from which a Primary reads.
@@ -411,7 +422,7 @@ impl<const N: usize> World<N> {
         if host.disk == Disk::UpToDate {
             return Nodes::only(host.agent.me);
         }
-        host.connected
+        host.connected_peers
             .iter()
             .filter(|&peer| self.host(peer).disk == Disk::UpToDate)
             .collect()
@@ -425,38 +436,38 @@ impl<const N: usize> World<N> {
         &mut self.hosts[usize::from(node.place())]
     }
 
-    /// Whether `one` lacks an acknowledged write that `other` has.
-    fn lacks_write_held_by(&self, one: Node, other: Node) -> bool {
+    /// Whether `me` lacks an acknowledged write that `peer` has.
+    fn lacks_write_held_by(&self, me: Node, peer: Node) -> bool {
         (0..Self::ALL_NODE_BITS).any(|holders| {
             self.write_holder_set_mask & (1 << holders) != 0
-                && holders & (1 << other.place()) != 0
-                && holders & (1 << one.place()) == 0
+                && holders & (1 << peer.place()) != 0
+                && holders & (1 << me.place()) == 0
         })
     }
 
     /// The nodes that `from` can reach over connections, including itself.
     fn reachable_nodes(&self, from: Node) -> Nodes {
-        let mut reached = Nodes::only(from);
+        let mut reached_nodes = Nodes::only(from);
         for _ in 1..N {
-            reached = reached
-                .iter()
-                .fold(reached, |all, node| all.and(self.host(node).connected));
+            reached_nodes = reached_nodes.iter().fold(reached_nodes, |all, node| {
+                all.and(self.host(node).connected_peers)
+            });
         }
-        reached
+        reached_nodes
     }
 
     fn drbd_view(&self, me: Node) -> Drbd {
         let host = self.host(me);
-        let connected = host.connected.and(host.undetected_lost_peers);
+        let apparently_connected_peers = host.connected_peers.and(host.undetected_lost_peers);
         Drbd {
-            primary: host.primary,
-            serving: host.serving,
+            primary: host.is_primary,
+            serving: host.is_serving,
             frozen: !host
                 .io_suspended_for_peers
                 .but(host.undetected_lost_peers)
                 .is_empty(),
-            connected,
-            clean: connected
+            connected: apparently_connected_peers,
+            clean: apparently_connected_peers
                 .with(me)
                 .iter()
                 // A peer that lacks a write of this node is not clean, even if its disk is
@@ -466,46 +477,49 @@ impl<const N: usize> World<N> {
                 })
                 .collect(),
             primaries: host
-                .connected
+                .connected_peers
                 .iter()
-                .filter(|&peer| self.host(peer).primary)
+                .filter(|&peer| self.host(peer).is_primary)
                 .collect(),
             losses: host.agent.connection_losses_at_last_poll
                 + u64::from(host.lost_connection_since_poll),
         }
     }
 
-    /// Calls `found` with each fault-free continuation in which a node must be able to serve: all
-    /// nodes with and without the links between them, and each current node alone.
+    /// Calls `visit_state` with each state from which a node must be able to serve without further
+    /// faults: all nodes running, with and without reconnects, and each current node running alone.
     pub(crate) fn for_each_recovery_start_state(
         &self,
         bounds: &Bounds,
-        mut found: impl FnMut(Self),
+        mut visit_state: impl FnMut(Self),
     ) {
-        let current = self
-            .arbiter
+        let current_nodes = self
+            .engine
             .record
             .map_or(Nodes::NONE, |record| record.current);
-        let all = self.hosts[0].agent.config.nodes;
-        let alone = current.iter().map(|node| (Nodes::only(node), false));
-        for (alive, links) in [(all, true), (all, false)].into_iter().chain(alone) {
+        let all_nodes = self.hosts[0].agent.config.nodes;
+        let single_survivor_cases = current_nodes.iter().map(|node| (Nodes::only(node), false));
+        for (running_nodes, allows_reconnects) in [(all_nodes, true), (all_nodes, false)]
+            .into_iter()
+            .chain(single_survivor_cases)
+        {
             let mut world = self.clone();
-            world.recovery_allows_reconnects = Some(links);
+            world.recovery_allows_reconnects = Some(allows_reconnects);
             world.faults_left = 0;
-            for at in 0..N {
-                let me = node(at);
-                if !alive.contains(me) {
+            for node_index in 0..N {
+                let me = node(node_index);
+                if !running_nodes.contains(me) {
                     world.crash(me);
-                } else if !world.hosts[at].up {
+                } else if !world.hosts[node_index].is_up {
                     world.boot(me);
                 }
                 // Recovery starts after all abandoned requests have arrived or been lost.
-                world.hosts[at].abandoned_message = None;
+                world.hosts[node_index].abandoned_message = None;
             }
-            let good = |node| world.host(node).disk == Disk::UpToDate;
-            if current.among(alive).iter().any(good) {
+            let is_up_to_date = |node| world.host(node).disk == Disk::UpToDate;
+            if current_nodes.among(running_nodes).iter().any(is_up_to_date) {
                 world.normalize(bounds);
-                found(world);
+                visit_state(world);
             }
         }
     }

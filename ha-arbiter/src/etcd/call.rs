@@ -37,12 +37,12 @@ pub(super) struct LeaseId(pub(super) i64);
 
 #[derive(Clone, Debug)]
 pub(super) enum Command {
-    Grant(Duration),
+    GrantLease(Duration),
     KeepAlive(LeaseId),
     /// Reads the keys below the prefix. The optional operation precedes the read in the same
     /// transaction.
     Read(Read, Option<Operation>),
-    /// Independent changes of distinct keys, in one transaction.
+    /// Executes independent changes of distinct keys in one transaction.
     Write(Vec<Change>),
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Read {
     pub(super) after_revision: u64,
     /// Makes the read part of a write transaction, which goes through etcd's Raft log and so cannot
     /// return stale data.
-    pub(super) barrier: bool,
+    pub(super) uses_write_barrier: bool,
 }
 
 /// Operations that etcd executes together, and only if the guard holds.
@@ -78,7 +78,7 @@ impl Change {
         }
     }
 
-    pub(super) fn at_revision(revision: u64, operation: Operation) -> Self {
+    pub(super) fn guarded_by_revision(revision: u64, operation: Operation) -> Self {
         Change {
             guard: Some((Arc::clone(operation.key()), revision)),
             operations: vec![operation],
@@ -87,8 +87,8 @@ impl Change {
 
     /// Whether both changes write the same key, which etcd rejects within one transaction.
     pub(super) fn writes_same_key_as(&self, other: &Change) -> bool {
-        let mut ours = self.operations.iter();
-        ours.any(|ours| {
+        let mut own_operations = self.operations.iter();
+        own_operations.any(|ours| {
             other
                 .operations
                 .iter()
@@ -106,13 +106,13 @@ impl Operation {
 
 #[derive(Clone, Debug)]
 pub(super) enum Response {
-    Granted(LeaseId, Duration),
-    KeptAlive,
+    LeaseGranted(LeaseId, Duration),
+    LeaseKeptAlive,
     /// A lease of the command has expired, and nothing was written.
     NoSuchLease,
     Read(Listing),
     /// The transaction was executed. The list says for each change whether its guard held.
-    Written(Header, Vec<bool>),
+    ChangesWritten(Header, Vec<bool>),
 }
 
 /// The cluster id and the revision from the header of an etcd response.
@@ -126,10 +126,10 @@ pub(super) struct Header {
 #[derive(Clone, Debug)]
 pub(super) struct Listing {
     pub(super) header: Header,
-    pub(super) changed: Vec<(Arc<str>, Entry)>,
+    pub(super) changed_keys: Vec<(Arc<str>, Entry)>,
     /// The number of all keys below the prefix, changed or not. A lower number than expected shows
     /// that a key was deleted.
-    pub(super) count: u64,
+    pub(super) total_key_count: u64,
 }
 
 /// The value of an etcd key, with the revision of its last write and its lease.

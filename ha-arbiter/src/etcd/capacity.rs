@@ -26,8 +26,8 @@ pub(super) struct DatabaseSize {
 
 impl Alarms {
     pub(super) fn warning(&self) -> Option<String> {
-        let raised = |name: &str| self.alarms.iter().any(|alarm| alarm.alarm == name);
-        let (name, remedy) = match (raised("NOSPACE"), raised("CORRUPT")) {
+        let is_alarm_raised = |name: &str| self.alarms.iter().any(|alarm| alarm.alarm == name);
+        let (name, remedy) = match (is_alarm_raised("NOSPACE"), is_alarm_raised("CORRUPT")) {
             (_, true) => ("CORRUPT", "replace the damaged member"),
             (true, _) => ("NOSPACE", "compact and defragment it"),
             _ => return None,
@@ -41,19 +41,19 @@ impl Alarms {
 /// Returns a warning if `metrics`, the text of a member's `/metrics`, shows the database near its
 /// quota. Older versions of etcd report the quota nowhere else.
 pub(super) fn quota_warning(metrics: &str) -> Option<String> {
-    let gauge = |name: &str| {
+    let read_gauge = |name: &str| {
         let mut values = metrics
             .lines()
             .filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         values.next()?.trim().parse::<f64>().ok()
     };
-    let quota = gauge("etcd_server_quota_backend_bytes").filter(|quota| *quota > 0.0)?;
-    let used = gauge("etcd_mvcc_db_total_size_in_bytes")? / quota;
-    (used >= QUOTA_WARNING_FRACTION).then(|| {
+    let quota = read_gauge("etcd_server_quota_backend_bytes").filter(|quota| *quota > 0.0)?;
+    let used_fraction = read_gauge("etcd_mvcc_db_total_size_in_bytes")? / quota;
+    (used_fraction >= QUOTA_WARNING_FRACTION).then(|| {
         format!(
             "etcd's database has reached {:.0} % of its quota: set `auto-compaction-retention`, then compact and \
              defragment it",
-            (used * 20.0).floor() * 5.0
+            (used_fraction * 20.0).floor() * 5.0
         )
     })
 }

@@ -27,14 +27,14 @@ struct ConnectionPool {
     idle_connections: Mutex<Vec<Http>>,
     /// The number of etcd's voting members, set once `check_voters` has accepted it. The inner
     /// `None` means that etcd does not list its members to this user.
-    voters: OnceLock<Option<usize>>,
+    voter_count: OnceLock<Option<usize>>,
     /// The database's size when it was last found well within its quota.
     last_db_size_without_warning: Mutex<Option<DatabaseSize>>,
 }
 
 impl Client {
-    /// Checks the options, without connecting. The prefix, the machine and the known state are
-    /// taken from the session instead.
+    /// Creates a client and checks the options, without connecting. The key prefix, the machine id
+    /// and the known state of the cluster come from the session, not from `options`.
     ///
     /// # Errors
     ///
@@ -44,7 +44,7 @@ impl Client {
         Ok(Client(Arc::new(ConnectionPool {
             idle_connections: Mutex::new(vec![Http::new(options.clone())?]),
             options,
-            voters: OnceLock::new(),
+            voter_count: OnceLock::new(),
             last_db_size_without_warning: Mutex::default(),
         })))
     }
@@ -75,8 +75,9 @@ impl Client {
         self.with_connection(|http| http.return_to_first_endpoint(&key))
     }
 
-    /// If the member in use is etcd's leader, passes that role to the [preferred](EtcdOptions::preferred_leader) one,
-    /// unless it lags behind. Returns whether it did. Blocks like [`call`](Self::call).
+    /// If the member in use is etcd's leader, passes the leadership to the
+    /// [preferred](EtcdOptions::preferred_leader) member, unless that member lags behind. Returns
+    /// whether the leadership was passed. Blocks like [`call`](Self::call).
     ///
     /// # Errors
     ///
@@ -92,7 +93,7 @@ impl Client {
     /// A warning if etcd has fewer than three members, or does not list them.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
-        suitability::voters_warning(*self.0.voters.get()?)
+        suitability::voters_warning(*self.0.voter_count.get()?)
     }
 
     /// A warning if etcd has raised an alarm or is near its quota, if the loss of one more member would end its
@@ -103,11 +104,11 @@ impl Client {
     /// If etcd does not answer.
     pub fn capacity_warning(&self) -> Result<Option<String>> {
         self.with_connection(|http| {
-            let list = serde_json::json!({"action": "GET"});
+            let list_alarms_request = serde_json::json!({"action": "GET"});
             let alarms = http.send_tolerating_refusal(
                 Refusal::Forbidden,
                 "maintenance/alarm",
-                &list,
+                &list_alarms_request,
                 Retry::Yes,
             )?;
             let alarms = alarms.and_then(|alarms| serde_json::from_value::<Alarms>(alarms).ok());
@@ -115,7 +116,7 @@ impl Client {
                 .and_then(|alarms| alarms.warning())
                 .or_else(|| self.quota_warning(http))
                 .or_else(|| {
-                    suitability::silent_members_warning((*self.0.voters.get()?)?, || {
+                    suitability::silent_members_warning((*self.0.voter_count.get()?)?, || {
                         leader::silent_or_leaderless_endpoints(http)
                     })
                 })
@@ -123,21 +124,28 @@ impl Client {
         })
     }
 
-    fn expiry_warning(&self, notice: SignedDuration) -> Option<String> {
+    fn expiry_warning(&self, warning_period: SignedDuration) -> Option<String> {
         let EtcdOptions {
-            ca_pem: ca,
-            client_identity: client,
+            ca_pem,
+            client_identity,
             ..
         } = &self.0.options;
-        let client = client.as_ref().map(|(certificate, _)| &certificate[..]);
-        expiry::warning(ca.as_deref(), client, Timestamp::now(), notice)
+        let client_pem = client_identity
+            .as_ref()
+            .map(|(certificate, _)| &certificate[..]);
+        expiry::warning(
+            ca_pem.as_deref(),
+            client_pem,
+            Timestamp::now(),
+            warning_period,
+        )
     }
 
     /// Warns if the database is near its quota. A member takes far longer to list its metrics than
     /// for any other request, so they are read only if the database's size has changed, or while
     /// the warning lasts.
     fn quota_warning(&self, http: &mut Http) -> Option<String> {
-        let last_size = || {
+        let lock_last_db_size = || {
             self.0
                 .last_db_size_without_warning
                 .lock()
@@ -149,35 +157,35 @@ impl Client {
             &serde_json::json!({}),
             Retry::Yes,
         );
-        let size = status
+        let db_size = status
             .ok()?
             .and_then(|status| serde_json::from_value::<DatabaseSize>(status).ok());
-        if size.is_some() && *last_size() == size {
+        if db_size.is_some() && *lock_last_db_size() == db_size {
             return None;
         }
         let warning = quota_warning(&http.metrics()?);
-        *last_size() = size.filter(|_| warning.is_none());
+        *lock_last_db_size() = db_size.filter(|_| warning.is_none());
         warning
     }
 
     fn with_connection<T>(&self, work: impl FnOnce(&mut Http) -> Result<T>) -> Result<T> {
-        let idle = self.idle_connections().pop();
-        let mut http = idle.map_or_else(|| Http::new(self.0.options.clone()), Ok)?;
+        let idle_connection = self.idle_connections().pop();
+        let mut http = idle_connection.map_or_else(|| Http::new(self.0.options.clone()), Ok)?;
         let result = work(&mut http);
         self.idle_connections().push(http);
         // Mention an expired certificate in the error, because it may be the cause: etcd members
         // with expired certificates cannot reach each other, and answer no client.
         result.map_err(|error| match self.expiry_warning(SignedDuration::ZERO) {
-            Some(expired) => error.with_note(&expired),
+            Some(expiry_warning) => error.with_note(&expiry_warning),
             None => error,
         })
     }
 
     fn check_voter_count_once(&self, http: &mut Http) -> Result<()> {
-        if self.0.voters.get().is_none() {
-            let voters = http.count_voters()?;
-            suitability::check_voters(voters, self.0.options.single_witness)?;
-            self.0.voters.get_or_init(|| voters);
+        if self.0.voter_count.get().is_none() {
+            let voter_count = http.count_voters()?;
+            suitability::check_voters(voter_count, self.0.options.allows_single_witness)?;
+            self.0.voter_count.get_or_init(|| voter_count);
         }
         Ok(())
     }
@@ -192,14 +200,15 @@ impl Client {
 
 fn execute_call(http: &mut Http, call: &Call) -> Result<Response> {
     match &call.command {
-        Command::Grant(length) => {
+        Command::GrantLease(length) => {
             let request = Lease {
                 id: GatewayInt(0),
                 ttl: GatewayInt(length.as_secs().max(1)),
             };
             send_and_parse_response(http, "lease/grant", &request, Retry::Yes, |lease: Lease| {
                 let length = Duration::from_secs(lease.ttl.0);
-                (lease.id.0 != 0).then_some(Response::Granted(LeaseId(lease.id.0 as i64), length))
+                (lease.id.0 != 0)
+                    .then_some(Response::LeaseGranted(LeaseId(lease.id.0 as i64), length))
             })
         }
         Command::KeepAlive(id) => {
@@ -212,26 +221,34 @@ fn execute_call(http: &mut Http, call: &Call) -> Result<Response> {
                 "lease/keepalive",
                 &request,
                 Retry::Yes,
-                |kept: Streamed<Lease>| {
-                    Some(match kept.result.ttl {
+                |response: Streamed<Lease>| {
+                    Some(match response.result.ttl {
                         GatewayInt(0) => Response::NoSuchLease,
-                        _ => Response::KeptAlive,
+                        _ => Response::LeaseKeptAlive,
                     })
                 },
             )
         }
         Command::Read(read, preceding_operation) => {
             let request = Txn::read(&call.prefix, *read, preceding_operation.as_ref());
-            send_and_parse_response(http, "kv/txn", &request, Retry::Yes, |done: TxnResponse| {
-                done.into_listing(&call.prefix)
-            })
+            send_and_parse_response(
+                http,
+                "kv/txn",
+                &request,
+                Retry::Yes,
+                |response: TxnResponse| response.into_listing(&call.prefix),
+            )
         }
         Command::Write(changes) => {
-            let guarded = changes.iter().any(|change| change.guard.is_some());
-            let retry = if guarded { Retry::No } else { Retry::Yes };
+            let has_guarded_change = changes.iter().any(|change| change.guard.is_some());
+            let retry = if has_guarded_change {
+                Retry::No
+            } else {
+                Retry::Yes
+            };
             let request = Txn::write(&call.prefix, changes);
-            send_and_parse_response(http, "kv/txn", &request, retry, |done: TxnResponse| {
-                done.into_write_response(changes.len())
+            send_and_parse_response(http, "kv/txn", &request, retry, |response: TxnResponse| {
+                response.into_write_response(changes.len())
             })
         }
     }
@@ -244,13 +261,15 @@ fn send_and_parse_response<R: DeserializeOwned>(
     retry: Retry,
     convert: impl FnOnce(R) -> Option<Response>,
 ) -> Result<Response> {
-    let malformed = |why: String| Error::new(ErrorKind::Malformed, format!("etcd, {path}"), why);
-    let body = serde_json::to_value(request).map_err(|error| malformed(error.to_string()))?;
+    let malformed_error =
+        |why: String| Error::new(ErrorKind::Malformed, format!("etcd, {path}"), why);
+    let body = serde_json::to_value(request).map_err(|error| malformed_error(error.to_string()))?;
     let Some(response) = http.send_tolerating_refusal(Refusal::NoSuchLease, path, &body, retry)?
     else {
         return Ok(Response::NoSuchLease);
     };
     let response =
-        serde_json::from_value(response).map_err(|error| malformed(error.to_string()))?;
-    convert(response).ok_or_else(|| malformed("the response does not match the request".to_owned()))
+        serde_json::from_value(response).map_err(|error| malformed_error(error.to_string()))?;
+    convert(response)
+        .ok_or_else(|| malformed_error("the response does not match the request".to_owned()))
 }

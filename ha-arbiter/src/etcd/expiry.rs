@@ -9,21 +9,24 @@ use yasna::Tag;
 /// How long before a certificate expires the warning begins.
 pub(super) const EXPIRY_WARNING_PERIOD: SignedDuration = SignedDuration::from_hours(30 * 24);
 
-/// The end of a certificate's validity: RFC 5280, section 4.1.
-fn not_after(der: &[u8]) -> Option<Timestamp> {
-    let fields = |der: &[u8]| {
+/// Returns the end of a certificate's validity: its field `notAfter` (RFC 5280, section 4.1).
+fn parse_expiry_time(der: &[u8]) -> Option<Timestamp> {
+    let parse_sequence = |der: &[u8]| {
         yasna::parse_der(der, |reader| {
             reader.collect_sequence_of(|field| field.read_der())
         })
         .ok()
     };
-    let signed = fields(fields(der)?.first()?)?;
-    let tag = |der: &Vec<u8>| yasna::parse_der(der, |reader| reader.read_tagged_der()).ok();
+    let tbs_certificate_fields = parse_sequence(parse_sequence(der)?.first()?)?;
+    let parse_tagged_value =
+        |der: &Vec<u8>| yasna::parse_der(der, |reader| reader.read_tagged_der()).ok();
     // In an X.509 certificate, the validity follows an optional version, the serial number, the
     // signature algorithm and the issuer.
-    let has_version = tag(signed.first()?)?.tag() == Tag::context(0);
-    let time = tag(fields(signed.get(3 + usize::from(has_version))?)?.get(1)?)?;
-    let text = std::str::from_utf8(time.value()).ok()?;
+    let has_version = parse_tagged_value(tbs_certificate_fields.first()?)?.tag() == Tag::context(0);
+    let not_after = parse_tagged_value(
+        parse_sequence(tbs_certificate_fields.get(3 + usize::from(has_version))?)?.get(1)?,
+    )?;
+    let text = std::str::from_utf8(not_after.value()).ok()?;
     let century = match text.len() {
         13 if text < "50" => "20",
         13 => "19",
@@ -35,7 +38,7 @@ fn not_after(der: &[u8]) -> Option<Timestamp> {
 
 fn expiry_times(pem: &[u8]) -> impl Iterator<Item = Timestamp> {
     parse_pem(pem).filter_map(|item| match item {
-        Ok(PemItem::Certificate(certificate)) => not_after(certificate.der()),
+        Ok(PemItem::Certificate(certificate)) => parse_expiry_time(certificate.der()),
         _ => None,
     })
 }
@@ -43,23 +46,27 @@ fn expiry_times(pem: &[u8]) -> impl Iterator<Item = Timestamp> {
 /// Warns unless each certificate of the client's chain, and at least one of the CAs, stays valid
 /// for `warning_period`.
 pub(super) fn warning(
-    ca: Option<&[u8]>,
-    client: Option<&[u8]>,
+    ca_pem: Option<&[u8]>,
+    client_pem: Option<&[u8]>,
     now: Timestamp,
     warning_period: SignedDuration,
 ) -> Option<String> {
-    let ca = ca
+    let ca_expiry = ca_pem
         .and_then(|pem| expiry_times(pem).max())
-        .map(|end| (end, "CA"));
-    let client = client
+        .map(|expires_at| (expires_at, "CA"));
+    let client_expiry = client_pem
         .and_then(|pem| expiry_times(pem).min())
-        .map(|end| (end, "client"));
-    let (end, whose) = ca.into_iter().chain(client).min()?;
-    let verb = if end < now { "expired" } else { "expires" };
-    (now.duration_until(end) < warning_period).then(|| {
+        .map(|expires_at| (expires_at, "client"));
+    let (expires_at, certificate_kind) = ca_expiry.into_iter().chain(client_expiry).min()?;
+    let verb = if expires_at < now {
+        "expired"
+    } else {
+        "expires"
+    };
+    (now.duration_until(expires_at) < warning_period).then(|| {
         format!(
-            "the {whose} certificate for etcd {verb} on {}; `failover enable automatic` renews those that it has issued",
-            end.strftime("%F")
+            "the {certificate_kind} certificate for etcd {verb} on {}; `failover enable automatic` renews those that it has issued",
+            expires_at.strftime("%F")
         )
     })
 }

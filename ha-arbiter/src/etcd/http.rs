@@ -29,7 +29,7 @@ use super::refusal::Refusal;
 use super::wire::{encode_base64, parse_u64};
 use crate::error::{Error, ErrorKind, Result};
 
-/// The largest response, in bytes.
+/// The size of the largest response that this client reads, in bytes.
 const MAX_RESPONSE_BYTES: u64 = 64 << 20;
 /// How long an idle connection is kept. This is longer than the interval between two health checks
 /// of the etcd members, so that a check needs no new TLS handshake.
@@ -55,9 +55,9 @@ pub(super) struct Http {
     /// The index of the endpoint to try first, shared with the other connections from the same
     /// options.
     shared_endpoint_index: Arc<AtomicUsize>,
-    user: Option<(String, String)>,
-    token: Option<String>,
-    /// There is a user, but etcd's authentication was disabled at the last login.
+    credentials: Option<(String, String)>,
+    auth_token: Option<String>,
+    /// Credentials are configured, but etcd's authentication was disabled at the last login.
     auth_disabled: bool,
     known_cluster: Option<Known>,
     /// The put request that marks etcd as restored, for the nodes that cannot detect the restore
@@ -80,12 +80,12 @@ impl fmt::Debug for Http {
 
 /// The reason why a request to one etcd endpoint gave no usable response.
 enum RequestFailure {
-    /// The request did not arrive.
+    /// The request did not reach etcd, so it was not executed.
     NotSent(String),
     /// The request may have been executed, but no usable response arrived.
     OutcomeUnknown(String),
-    /// One side refuses the other's certificate.
-    Certificate(String),
+    /// The TLS handshake has failed, for example because one side rejects the other's certificate.
+    TlsRejected(String),
     /// etcd refuses the request, with this message.
     Refused(Refusal, String),
 }
@@ -116,7 +116,7 @@ impl Http {
             }
         }
         let mut config = Agent::config_builder()
-            .timeout_global(Some(options.deadline))
+            .timeout_global(Some(options.endpoint_timeout))
             .max_idle_age(MAX_IDLE_TIME)
             .http_status_as_error(false)
             .max_redirects(0)
@@ -156,8 +156,8 @@ impl Http {
             endpoints,
             endpoint_index: 0,
             shared_endpoint_index: options.shared_endpoint_index,
-            user: options.user,
-            token: None,
+            credentials: options.credentials,
+            auth_token: None,
             auth_disabled: false,
             barrier_operation: None,
             known_cluster: options.known_cluster,
@@ -177,12 +177,12 @@ impl Http {
     pub(super) fn send_checked(&mut self, path: &str, body: &Value, retry: Retry) -> Result<Value> {
         self.refuse_if_restored()?;
         let mut answer = self.send(path, body, retry)?;
-        let newest = self.known_cluster.map_or(0, |known| known.revision);
+        let newest_known_revision = self.known_cluster.map_or(0, |known| known.revision);
         // If the response is older than a revision seen before, repeat the transaction as a write.
         // A read can be stale in etcd before 3.4.42, 3.5.28 and 3.6.9, but a write cannot.
         if path == "kv/txn"
             && retry == Retry::Yes
-            && parse_u64(&answer["header"]["revision"])? < newest
+            && parse_u64(&answer["header"]["revision"])? < newest_known_revision
         {
             let mut body = body.clone();
             if let Some(operations) = body["success"].as_array_mut() {
@@ -197,14 +197,15 @@ impl Http {
         &self.endpoints
     }
 
-    /// Each endpoint, without its password, and its version.
+    /// Asks each endpoint for its etcd version. The endpoints are returned with their credentials
+    /// masked.
     pub(super) fn server_versions(&self) -> Vec<(String, Result<String>)> {
         #[derive(serde::Deserialize)]
         struct Versions {
             etcdserver: String,
         }
-        let version = |endpoint: &str| {
-            let text = self.get(endpoint, "version")?;
+        let fetch_version = |endpoint: &str| {
+            let text = self.get_text(endpoint, "version")?;
             serde_json::from_str(&text)
                 .map(|versions: Versions| versions.etcdserver)
                 .map_err(|error| {
@@ -216,13 +217,13 @@ impl Http {
             .map(|endpoint| {
                 (
                     mask_credentials(endpoint),
-                    version(endpoint).map_err(|failure| failure.into_error(endpoint)),
+                    fetch_version(endpoint).map_err(|failure| failure.into_error(endpoint)),
                 )
             })
             .collect()
     }
 
-    fn get(&self, endpoint: &str, path: &str) -> std::result::Result<String, RequestFailure> {
+    fn get_text(&self, endpoint: &str, path: &str) -> std::result::Result<String, RequestFailure> {
         let response = self.agent.get(format!("{endpoint}/{path}")).call();
         response
             .and_then(|mut response| {
@@ -237,23 +238,27 @@ impl Http {
         let endpoint = self
             .endpoints
             .get(self.shared_endpoint_index.load(Ordering::Relaxed))?;
-        self.get(endpoint, "metrics").ok()
+        self.get_text(endpoint, "metrics").ok()
     }
 
-    /// Counts the voting members. `None`: etcd lists them only to root, as it does from 3.4.42,
-    /// 3.5.28 and 3.6.9 on.
+    /// Counts etcd's voting members. Returns `None` if etcd refuses to list its members to this
+    /// user: from 3.4.42, 3.5.28 and 3.6.9 on, it lists them only to root.
     pub(super) fn count_voters(&mut self) -> Result<Option<usize>> {
-        const PATH: &str = "cluster/member/list";
+        const MEMBER_LIST_PATH: &str = "cluster/member/list";
         self.refuse_if_restored()?;
-        let Some(listed) =
-            self.send_tolerating_refusal(Refusal::Forbidden, PATH, &json!({}), Retry::Yes)?
+        let Some(member_list) = self.send_tolerating_refusal(
+            Refusal::Forbidden,
+            MEMBER_LIST_PATH,
+            &json!({}),
+            Retry::Yes,
+        )?
         else {
             return Ok(None);
         };
-        let listed = self.check_cluster_id_and_revision(PATH, listed)?;
-        let all = listed["members"].as_array().into_iter().flatten();
+        let member_list = self.check_cluster_id_and_revision(MEMBER_LIST_PATH, member_list)?;
+        let members = member_list["members"].as_array().into_iter().flatten();
         Ok(Some(
-            all.filter(|member| member["isLearner"] != true).count(),
+            members.filter(|member| member["isLearner"] != true).count(),
         ))
     }
 
@@ -264,8 +269,8 @@ impl Http {
             return Ok(());
         }
         let body = json!({"key": encode_base64(key), "count_only": true});
-        let cluster = |answer: Value| parse_u64(&answer["header"]["cluster_id"]);
-        let known = cluster(self.send("kv/range", &body, Retry::Yes)?)?;
+        let parse_cluster_id = |answer: Value| parse_u64(&answer["header"]["cluster_id"]);
+        let known_cluster_id = parse_cluster_id(self.send("kv/range", &body, Retry::Yes)?)?;
         let endpoint = &self.endpoints[0];
         let answer = self
             .post_to_endpoint(endpoint, "kv/range", &body)
@@ -273,12 +278,12 @@ impl Http {
                 self.address_cache.mark_for_lookup(endpoint);
                 failure.into_error(endpoint)
             })?;
-        let found = cluster(answer)?;
-        if found != known {
+        let first_endpoint_cluster_id = parse_cluster_id(answer)?;
+        if first_endpoint_cluster_id != known_cluster_id {
             return Err(other_cluster_error(
                 mask_credentials(endpoint),
-                found,
-                known,
+                first_endpoint_cluster_id,
+                known_cluster_id,
             ));
         }
         self.shared_endpoint_index.store(0, Ordering::Relaxed);
@@ -292,24 +297,27 @@ impl Http {
             .map_err(|(endpoint, failure)| failure.into_error(&endpoint))
     }
 
-    /// Sends a request to one endpoint, with the present login.
+    /// Sends a request to `endpoint` only. The request carries the token of the last login, and no
+    /// new login is attempted.
     pub(super) fn send_to(&self, endpoint: &str, path: &str, body: &Value) -> Result<Value> {
         self.post_to_endpoint(endpoint.trim_end_matches('/'), path, body)
             .map_err(|failure| failure.into_error(endpoint))
     }
 
     /// Sends a request like [`send`](Self::send), but returns `None` instead of an error if etcd
-    /// answers with the `expected` refusal.
+    /// answers with `tolerated_refusal`.
     pub(super) fn send_tolerating_refusal(
         &mut self,
-        expected: Refusal,
+        tolerated_refusal: Refusal,
         path: &str,
         body: &Value,
         retry: Retry,
     ) -> Result<Option<Value>> {
         match self.send_as_user(path, body, retry) {
             Ok(answer) => Ok(Some(answer)),
-            Err((_, RequestFailure::Refused(refusal, _))) if refusal == expected => Ok(None),
+            Err((_, RequestFailure::Refused(refusal, _))) if refusal == tolerated_refusal => {
+                Ok(None)
+            }
             Err((endpoint, failure)) => Err(failure.into_error(&endpoint)),
         }
     }
@@ -320,11 +328,13 @@ impl Http {
         body: &Value,
         retry: Retry,
     ) -> Result<Value, (String, RequestFailure)> {
-        if self.token.is_none() && !self.auth_disabled {
+        if self.auth_token.is_none() && !self.auth_disabled {
             self.log_in()?;
         }
         match self.try_endpoints(path, body, retry) {
-            Err((_, RequestFailure::Refused(Refusal::LoginNeeded, _))) if self.user.is_some() => {
+            Err((_, RequestFailure::Refused(Refusal::LoginNeeded, _)))
+                if self.credentials.is_some() =>
+            {
                 self.log_in()?;
                 self.try_endpoints(path, body, retry)
             }
@@ -333,16 +343,16 @@ impl Http {
     }
 
     fn log_in(&mut self) -> Result<(), (String, RequestFailure)> {
-        let Some((name, password)) = &self.user else {
+        let Some((name, password)) = &self.credentials else {
             return Ok(());
         };
-        (self.token, self.auth_disabled) = (None, false);
+        (self.auth_token, self.auth_disabled) = (None, false);
         let body = json!({"name": name, "password": password});
         match self.try_endpoints("auth/authenticate", &body, Retry::Yes) {
             Err((_, RequestFailure::Refused(Refusal::AuthDisabled, _))) => {
                 self.auth_disabled = true
             }
-            answer => self.token = answer?["token"].as_str().map(str::to_owned),
+            answer => self.auth_token = answer?["token"].as_str().map(str::to_owned),
         }
         Ok(())
     }
@@ -353,7 +363,7 @@ impl Http {
         body: &Value,
         retry: Retry,
     ) -> Result<Value, (String, RequestFailure)> {
-        let mut result = None;
+        let mut last_failure = None;
         self.endpoint_index = self.shared_endpoint_index.load(Ordering::Relaxed);
         for _ in 0..self.endpoints.len() {
             let endpoint = self.endpoints[self.endpoint_index].clone();
@@ -363,8 +373,8 @@ impl Http {
             };
             let may_try_next = match &failure {
                 RequestFailure::NotSent(_)
-                | RequestFailure::Certificate(_)
-                | RequestFailure::Refused(Refusal::NotServing, _) => true,
+                | RequestFailure::TlsRejected(_)
+                | RequestFailure::Refused(Refusal::MemberNotServing, _) => true,
                 RequestFailure::OutcomeUnknown(_)
                 | RequestFailure::Refused(Refusal::MemberFailed, _) => retry == Retry::Yes,
                 // Every member would refuse the request for the same reason, so no other is tried.
@@ -374,12 +384,12 @@ impl Http {
             self.endpoint_index = (self.endpoint_index + 1) % self.endpoints.len();
             self.shared_endpoint_index
                 .store(self.endpoint_index, Ordering::Relaxed);
-            result = Some((endpoint, failure));
+            last_failure = Some((endpoint, failure));
             if !may_try_next {
                 break;
             }
         }
-        Err(result.unwrap_or_else(|| {
+        Err(last_failure.unwrap_or_else(|| {
             (
                 String::new(),
                 RequestFailure::NotSent("no endpoint".to_owned()),
@@ -394,7 +404,7 @@ impl Http {
         body: &Value,
     ) -> Result<Value, RequestFailure> {
         let mut request = self.agent.post(format!("{endpoint}/v3/{path}"));
-        if let Some(token) = &self.token {
+        if let Some(token) = &self.auth_token {
             request = request.header("Authorization", token);
         }
         let mut response = request
@@ -408,15 +418,15 @@ impl Http {
             .read_to_string()
             .map_err(|error| classify_transport_error(endpoint, error))?;
         // A streaming call returns one JSON response per line, and only the first is needed.
-        let first = text.lines().next().unwrap_or_default();
-        let answer: Value = serde_json::from_str(first).map_err(|_| {
-            let excerpt: String = first
+        let first_line = text.lines().next().unwrap_or_default();
+        let answer: Value = serde_json::from_str(first_line).map_err(|_| {
+            let excerpt: String = first_line
                 .chars()
                 .filter(|c| !c.is_control())
                 .take(200)
                 .collect();
             let why = format!("HTTP status {status} without an etcd response: {excerpt:?}");
-            match Refusal::from_plain_text(first) {
+            match Refusal::from_plain_text(first_line) {
                 Some(refusal) => RequestFailure::Refused(refusal, excerpt),
                 None => RequestFailure::OutcomeUnknown(why),
             }
@@ -449,20 +459,27 @@ impl Http {
             Value::Null => &answer["result"]["header"],
             header => header,
         };
-        let found = Known {
+        let reported_cluster = Known {
             cluster: parse_u64(&header["cluster_id"])?,
             revision: parse_u64(&header["revision"])?,
             ..Known::default()
         };
-        let known = *self.known_cluster.get_or_insert(found);
-        if found.cluster != known.cluster {
+        let known_cluster = *self.known_cluster.get_or_insert(reported_cluster);
+        if reported_cluster.cluster != known_cluster.cluster {
             let endpoint = mask_credentials(&self.endpoints[self.endpoint_index]);
-            return Err(other_cluster_error(endpoint, found.cluster, known.cluster));
+            return Err(other_cluster_error(
+                endpoint,
+                reported_cluster.cluster,
+                known_cluster.cluster,
+            ));
         }
         // An older revision proves a restore from a backup only in the response to a transaction,
         // which a majority has confirmed. Other responses may come from a member that lags.
-        let restored = path == "kv/txn" && found.revision < known.revision;
-        self.merge_known_cluster(Known { restored, ..found });
+        let is_restored = path == "kv/txn" && reported_cluster.revision < known_cluster.revision;
+        self.merge_known_cluster(Known {
+            restored: is_restored,
+            ..reported_cluster
+        });
         self.refuse_if_restored()?;
         Ok(answer)
     }
@@ -482,20 +499,24 @@ impl Http {
         if !self.known_cluster.is_some_and(|known| known.restored) {
             return Ok(());
         }
-        if let Some(put) = self.request_to_report_restore.take()
-            && self.send("kv/put", &put, Retry::Yes).is_err()
+        if let Some(put_request) = self.request_to_report_restore.take()
+            && self.send("kv/put", &put_request, Retry::Yes).is_err()
         {
-            self.request_to_report_restore = Some(put);
+            self.request_to_report_restore = Some(put_request);
         }
         Err(restored_error())
     }
 }
 
-/// The error for a response from the etcd cluster with the id `found`, when earlier responses came
-/// from the cluster `known`.
-pub(super) fn other_cluster_error(object: impl Into<String>, found: u64, known: u64) -> Error {
+/// The error for a response from the etcd cluster with the id `found_id`, when earlier responses
+/// came from the cluster `known_id`.
+pub(super) fn other_cluster_error(
+    object: impl Into<String>,
+    found_id: u64,
+    known_id: u64,
+) -> Error {
     let why = format!(
-        "it belongs to the cluster {found:x}, not to {known:x} as before: correct the endpoints; if \
+        "it belongs to the cluster {found_id:x}, not to {known_id:x} as before: correct the endpoints; if \
          etcd was rebuilt, stop the resource and run `failover-agent forget` on all nodes"
     );
     Error::new(ErrorKind::Unfit, object, why)
@@ -513,15 +534,19 @@ fn classify_transport_error(endpoint: &str, error: ureq::Error) -> RequestFailur
     use std::io::ErrorKind as Io;
     let text = error.to_string();
     match error {
-        ureq::Error::Rustls(_) | ureq::Error::Tls(_) => RequestFailure::Certificate(text),
-        ureq::Error::Io(cause) if cause.get_ref().is_some_and(|of| of.is::<rustls::Error>()) => {
-            RequestFailure::Certificate(text)
+        ureq::Error::Rustls(_) | ureq::Error::Tls(_) => RequestFailure::TlsRejected(text),
+        ureq::Error::Io(cause)
+            if cause
+                .get_ref()
+                .is_some_and(|source| source.is::<rustls::Error>()) =>
+        {
+            RequestFailure::TlsRejected(text)
         }
         ureq::Error::Io(cause) if cause.kind() == Io::ConnectionRefused => {
             RequestFailure::NotSent(text)
         }
-        // With TLS 1.3 a refused client may find the connection closed before
-        // it can read the reason.
+        // With TLS 1.3, a client whose certificate is rejected may find the connection closed
+        // before it can read the reason.
         ureq::Error::Io(cause)
             if endpoint.starts_with("https:")
                 && matches!(
@@ -549,35 +574,35 @@ impl RequestFailure {
             RequestFailure::NotSent(why) | RequestFailure::OutcomeUnknown(why) => {
                 (ErrorKind::Silent, why)
             }
-            RequestFailure::Certificate(why) => (
+            RequestFailure::TlsRejected(why) => (
                 ErrorKind::Denied,
                 format!("TLS certificate rejected: {why}"),
             ),
             RequestFailure::Refused(refusal, text) => refusal.error_kind_and_advice(text),
         };
-        let shown = mask_credentials(endpoint);
+        let masked_endpoint = mask_credentials(endpoint);
         Error::new(
             kind,
-            format!("etcd at {shown}"),
-            why.replace(endpoint, &shown),
+            format!("etcd at {masked_endpoint}"),
+            why.replace(endpoint, &masked_endpoint),
         )
     }
 }
 
 fn parse_certificates(object: &str, pem: &[u8]) -> Result<Vec<Certificate<'static>>> {
     let config_error = |why: String| Error::new(ErrorKind::Config, object, why);
-    let mut found = Vec::new();
+    let mut certificates = Vec::new();
     for item in ureq::tls::parse_pem(pem) {
         if let ureq::tls::PemItem::Certificate(certificate) =
             item.map_err(|error| config_error(error.to_string()))?
         {
-            found.push(certificate);
+            certificates.push(certificate);
         }
     }
-    if found.is_empty() {
+    if certificates.is_empty() {
         return Err(config_error(
             "there is no certificate in it (PEM)".to_owned(),
         ));
     }
-    Ok(found)
+    Ok(certificates)
 }

@@ -8,11 +8,12 @@ use super::call::{
     Call, Change, Command, Entry, Header, LeaseId, Listing, Operation, Reply, Response,
 };
 
-/// Answers [`Call`]s as etcd does, for one prefix, on the caller's clock. A clone is a backup.
+/// Answers [`Call`]s as etcd does, for one prefix, on the caller's clock. A clone of this value can
+/// stand for a backup of etcd.
 #[derive(Clone, Debug, Default)]
 pub struct InMemory {
     keys: BTreeMap<Arc<str>, Entry>,
-    /// The length and the end of each lease.
+    /// The length and the expiry time of each lease.
     leases: BTreeMap<LeaseId, (Duration, Duration)>,
     last_lease_id: i64,
     revision: u64,
@@ -23,26 +24,29 @@ impl InMemory {
     pub fn call(&mut self, now: Duration, call: Call) -> Reply {
         self.expire(now);
         let response = match call.command {
-            Command::Grant(length) => {
+            Command::GrantLease(length) => {
                 self.last_lease_id += 1;
                 self.leases
                     .insert(LeaseId(self.last_lease_id), (length, now + length));
-                Response::Granted(LeaseId(self.last_lease_id), length)
+                Response::LeaseGranted(LeaseId(self.last_lease_id), length)
             }
             Command::KeepAlive(id) => match self.leases.get_mut(&id) {
                 Some((length, end)) => {
                     *end = now + *length;
-                    Response::KeptAlive
+                    Response::LeaseKeptAlive
                 }
                 None => Response::NoSuchLease,
             },
             Command::Read(read, preceding_operation) => {
-                match self.write(Vec::from_iter(preceding_operation.map(Change::unguarded))) {
-                    Response::Written(..) => Response::Read(self.list(read.after_revision)),
+                match self.apply_changes(Vec::from_iter(preceding_operation.map(Change::unguarded)))
+                {
+                    Response::ChangesWritten(..) => {
+                        Response::Read(self.list_keys_changed_after(read.after_revision))
+                    }
                     refusal => refusal,
                 }
             }
-            Command::Write(changes) => self.write(changes),
+            Command::Write(changes) => self.apply_changes(changes),
         };
         Reply {
             id: call.id,
@@ -68,24 +72,27 @@ impl InMemory {
 
     /// Writes a permanent key below the prefix, or deletes a key.
     pub fn set(&mut self, key: &str, value: Option<&str>) {
-        self.write(vec![Change::unguarded(match value {
+        self.apply_changes(vec![Change::unguarded(match value {
             Some(value) => Operation::Put(key.into(), value.into(), None),
             None => Operation::Delete(key.into()),
         })]);
     }
 
-    fn list(&self, after: u64) -> Listing {
-        let changed = self.keys.iter().filter(|(_, entry)| entry.revision > after);
+    fn list_keys_changed_after(&self, after_revision: u64) -> Listing {
+        let changed_keys = self
+            .keys
+            .iter()
+            .filter(|(_, entry)| entry.revision > after_revision);
         Listing {
             header: self.header(),
-            changed: changed
+            changed_keys: changed_keys
                 .map(|(key, entry)| (Arc::clone(key), entry.clone()))
                 .collect(),
-            count: self.keys.len() as u64,
+            total_key_count: self.keys.len() as u64,
         }
     }
 
-    fn write(&mut self, changes: Vec<Change>) -> Response {
+    fn apply_changes(&mut self, changes: Vec<Change>) -> Response {
         let revision_of = |key| self.keys.get(key).map_or(0, |entry| entry.revision);
         let guards_held: Vec<bool> = changes
             .iter()
@@ -93,16 +100,18 @@ impl InMemory {
                 change
                     .guard
                     .as_ref()
-                    .is_none_or(|(key, at)| revision_of(key) == *at)
+                    .is_none_or(|(key, expected_revision)| revision_of(key) == *expected_revision)
             })
             .collect();
-        let chosen = changes
+        let accepted_changes = changes
             .into_iter()
             .zip(&guards_held)
             .filter(|(_, held)| **held);
-        let operations: Vec<_> = chosen.flat_map(|(change, _)| change.operations).collect();
-        let has_expired = |operation: &Operation| matches!(operation, Operation::Put(_, _, Some(id)) if !self.leases.contains_key(id));
-        if operations.iter().any(has_expired) {
+        let operations: Vec<_> = accepted_changes
+            .flat_map(|(change, _)| change.operations)
+            .collect();
+        let uses_expired_lease = |operation: &Operation| matches!(operation, Operation::Put(_, _, Some(id)) if !self.leases.contains_key(id));
+        if operations.iter().any(uses_expired_lease) {
             return Response::NoSuchLease;
         }
         let revision = self.revision + 1;
@@ -120,7 +129,7 @@ impl InMemory {
                 Operation::Delete(key) => self.keys.remove(&key),
             };
         }
-        Response::Written(self.header(), guards_held)
+        Response::ChangesWritten(self.header(), guards_held)
     }
 
     fn header(&self) -> Header {

@@ -1,7 +1,8 @@
-//! What is known about an etcd cluster, to recognise another one or a restored one.
+//! Tracks the identity and the revisions of an etcd cluster, to recognise another cluster or a
+//! restore from a backup.
 
-/// The identity and revision of a known etcd cluster: another cluster, or an older state of the
-/// same, is refused.
+/// The identity and the newest revisions of an etcd cluster that this node has used. A response
+/// from another cluster, or from an older state of this cluster, is refused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Known {
     /// The cluster's id.

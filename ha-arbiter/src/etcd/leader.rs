@@ -15,19 +15,19 @@ const MAX_RAFT_LAG: u64 = 100;
 /// A member's status. The gateway writes numbers as text.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Status {
-    header: Header,
+struct MemberStatus {
+    header: StatusHeader,
     leader: String,
     raft_index: Value,
 }
 
 #[derive(Deserialize)]
-struct Header {
+struct StatusHeader {
     cluster_id: String,
     member_id: String,
 }
 
-impl Status {
+impl MemberStatus {
     /// Parses a status response. Returns `None` for a member without a leader, which omits that
     /// field.
     fn parse(answer: Value) -> Option<Self> {
@@ -38,34 +38,42 @@ impl Status {
 /// Passes the leadership to the member at `endpoint`, if the member in use is the leader. Returns
 /// whether it did.
 pub(super) fn transfer_leadership(http: &mut Http, endpoint: &str) -> Result<bool> {
-    let own = Status::parse(http.send(STATUS_PATH, &json!({}), Retry::Yes)?);
-    let Some(own) = own.filter(|own| own.leader == own.header.member_id) else {
-        return Ok(false);
-    };
-    let follows = |other: &Status| {
-        other.header.cluster_id == own.header.cluster_id
-            && other.leader == own.leader
-            && other.header.member_id != own.leader
-    };
-    let Some(next) =
-        Status::parse(http.send_to(endpoint, STATUS_PATH, &json!({}))?).filter(follows)
+    let own_status = MemberStatus::parse(http.send(STATUS_PATH, &json!({}), Retry::Yes)?);
+    let Some(leader_status) = own_status.filter(|status| status.leader == status.header.member_id)
     else {
         return Ok(false);
     };
-    if parse_u64(&own.raft_index)?.saturating_sub(parse_u64(&next.raft_index)?) > MAX_RAFT_LAG {
+    let follows_leader = |status: &MemberStatus| {
+        status.header.cluster_id == leader_status.header.cluster_id
+            && status.leader == leader_status.leader
+            && status.header.member_id != leader_status.leader
+    };
+    let Some(target_status) =
+        MemberStatus::parse(http.send_to(endpoint, STATUS_PATH, &json!({}))?)
+            .filter(follows_leader)
+    else {
+        return Ok(false);
+    };
+    if parse_u64(&leader_status.raft_index)?.saturating_sub(parse_u64(&target_status.raft_index)?)
+        > MAX_RAFT_LAG
+    {
         return Ok(false);
     }
-    let target = json!({"targetID": next.header.member_id});
-    http.send("maintenance/transfer-leadership", &target, Retry::No)?;
+    let transfer_request = json!({"targetID": target_status.header.member_id});
+    http.send(
+        "maintenance/transfer-leadership",
+        &transfer_request,
+        Retry::No,
+    )?;
     Ok(true)
 }
 
 /// The endpoints that do not answer, and those that are cut off from a leader that others follow.
 pub(super) fn silent_or_leaderless_endpoints(http: &Http) -> Vec<String> {
-    // A member that refuses to show its status to this user gives `None`, and is not reported as
-    // absent.
+    // For a member that answers but refuses to show its status to this user, `has_leader` returns
+    // `None`, and that member is not reported.
     let has_leader = |endpoint| {
-        Some(Status::parse(http.send_to(endpoint, STATUS_PATH, &json!({})).ok()?).is_some())
+        Some(MemberStatus::parse(http.send_to(endpoint, STATUS_PATH, &json!({})).ok()?).is_some())
     };
     let members = http.endpoints().iter().zip(http.server_versions());
     let members: Vec<_> = members

@@ -19,7 +19,8 @@ pub struct Member {
     pub is_learner: bool,
 }
 
-/// Administers the members. Each call blocks until an endpoint answers, or the deadline of each has passed.
+/// Lists, adds, promotes and removes the members of an etcd cluster. Each call blocks until an
+/// endpoint answers, or the deadline of every endpoint has passed.
 #[derive(Debug)]
 pub struct Membership(Http);
 
@@ -37,7 +38,7 @@ impl Membership {
     ///
     /// # Errors
     ///
-    /// Unless an endpoint belongs to a majority.
+    /// If no endpoint that answers belongs to a majority of the members.
     pub fn list(&mut self) -> Result<Vec<Member>> {
         // Read a key first, which fails unless the endpoint belongs to a majority. A member without
         // a majority would still return a member list, which may be out of date.
@@ -46,8 +47,8 @@ impl Membership {
             &json!({"key": encode_base64("/"), "count_only": true}),
             Retry::Yes,
         )?;
-        let listed = self.0.send("cluster/member/list", &json!({}), Retry::Yes)?;
-        let member = |member: &serde_json::Value| {
+        let member_list = self.0.send("cluster/member/list", &json!({}), Retry::Yes)?;
+        let parse_member = |member: &serde_json::Value| {
             Ok(Member {
                 id: parse_u64(&member["ID"])?,
                 peer_url: member["peerURLs"][0]
@@ -57,11 +58,11 @@ impl Membership {
                 is_learner: member["isLearner"] == true,
             })
         };
-        listed["members"]
+        member_list["members"]
             .as_array()
             .into_iter()
             .flatten()
-            .map(member)
+            .map(parse_member)
             .collect()
     }
 
@@ -80,8 +81,9 @@ impl Membership {
             .map(drop)
     }
 
-    /// Like [`add`](Self::add), but the member has no vote before [`promote`](Self::promote). So etcd needs no larger
-    /// majority while it starts.
+    /// Adds a member like [`add`](Self::add), but as a learner, which has no vote until
+    /// [`promote`](Self::promote). etcd therefore needs no larger majority while the new member
+    /// starts.
     ///
     /// # Errors
     ///

@@ -35,9 +35,9 @@ impl AddressCache {
     /// moved.
     pub(super) fn mark_for_lookup(&self, endpoint: &str) {
         if let Ok(uri) = endpoint.parse()
-            && let Some(found) = self.entries().get_mut(&host_and_port(&uri))
+            && let Some(cached_entry) = self.entries().get_mut(&host_and_port(&uri))
         {
-            found.needs_lookup = true;
+            cached_entry.needs_lookup = true;
         }
     }
 
@@ -46,24 +46,26 @@ impl AddressCache {
         uri: &Uri,
         look_up: impl FnOnce() -> Result<Vec<SocketAddr>, E>,
     ) -> Result<Vec<SocketAddr>, E> {
-        let known = self.entries().get(&host_and_port(uri)).cloned();
-        let addresses = match known {
+        let cached_entry = self.entries().get(&host_and_port(uri)).cloned();
+        let addresses = match cached_entry {
             None => look_up()?,
-            Some(found) if found.needs_lookup => look_up().unwrap_or(found.addresses),
-            Some(found) => return Ok(found.addresses),
+            Some(cached_entry) if cached_entry.needs_lookup => {
+                look_up().unwrap_or(cached_entry.addresses)
+            }
+            Some(cached_entry) => return Ok(cached_entry.addresses),
         };
-        let found = CachedAddresses {
+        let new_entry = CachedAddresses {
             addresses: addresses.clone(),
             needs_lookup: false,
         };
-        self.entries().insert(host_and_port(uri), found);
+        self.entries().insert(host_and_port(uri), new_entry);
         Ok(addresses)
     }
 }
 
 fn host_and_port(uri: &Uri) -> String {
-    let parts = uri.scheme().zip(uri.authority());
-    parts
+    let scheme_and_authority = uri.scheme().zip(uri.authority());
+    scheme_and_authority
         .and_then(|(scheme, host)| DefaultResolver::host_and_port(scheme, host))
         .unwrap_or_default()
 }
@@ -82,11 +84,11 @@ impl Resolver for AddressCache {
             timeout.after = (*timeout.after / 2).into();
         }
         let look_up = || DefaultResolver::default().resolve(uri, config, timeout);
-        let mut all = self.empty();
-        for address in self.addresses(uri, || look_up().map(|found| found.to_vec()))? {
-            all.push(address);
+        let mut resolved_addresses = self.empty();
+        for address in self.addresses(uri, || look_up().map(|addresses| addresses.to_vec()))? {
+            resolved_addresses.push(address);
         }
-        Ok(all)
+        Ok(resolved_addresses)
     }
 }
 

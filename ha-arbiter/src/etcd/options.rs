@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::known::Known;
 use super::names::AddressCache;
 
-/// How to reach etcd, and the expected cluster.
+/// The settings for reaching etcd, and the identity of the cluster that is expected there.
 ///
 /// Connections that are made from clones of one value share which endpoint they try first, so only
 /// one connection has to wait for a failed member. They also share the resolved addresses, and look
@@ -21,13 +21,13 @@ pub struct EtcdOptions {
     pub(super) shared_endpoint_index: Arc<AtomicUsize>,
     pub(super) address_cache: AddressCache,
     pub(super) prefix: String,
-    pub(super) deadline: Duration,
+    pub(super) endpoint_timeout: Duration,
     pub(super) ca_pem: Option<Vec<u8>>,
     /// The client's certificate and its key, both as PEM.
     pub(super) client_identity: Option<(Vec<u8>, Vec<u8>)>,
     /// The user name and the password.
-    pub(super) user: Option<(String, String)>,
-    pub(super) single_witness: bool,
+    pub(super) credentials: Option<(String, String)>,
+    pub(super) allows_single_witness: bool,
     pub(super) preferred_leader: Option<String>,
     pub(super) known_cluster: Option<Known>,
     pub(super) machine_id: Option<String>,
@@ -39,11 +39,11 @@ impl EtcdOptions {
         EtcdOptions {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
             prefix: "/ha-failover".to_owned(),
-            deadline: Duration::from_secs(2),
+            endpoint_timeout: Duration::from_secs(2),
             ca_pem: None,
             client_identity: None,
-            user: None,
-            single_witness: false,
+            credentials: None,
+            allows_single_witness: false,
             preferred_leader: None,
             known_cluster: None,
             shared_endpoint_index: Arc::default(),
@@ -60,7 +60,7 @@ impl EtcdOptions {
 
     /// How long one endpoint may take to answer. A read-only request is then sent to the next one.
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.deadline = deadline;
+        self.endpoint_timeout = deadline;
         self
     }
 
@@ -84,14 +84,14 @@ impl EtcdOptions {
 
     /// The user name and password for etcd.
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
-        self.user = Some((name.into(), password.into()));
+        self.credentials = Some((name.into(), password.into()));
         self
     }
 
     /// Accepts fewer than three members. [`Etcd::cost`](super::Etcd::cost) describes the consequences of losing one of
     /// them.
     pub fn single_witness(mut self) -> Self {
-        self.single_witness = true;
+        self.allows_single_witness = true;
         self
     }
 
@@ -101,8 +101,8 @@ impl EtcdOptions {
         self
     }
 
-    /// A unique id of this machine. Another machine that manages the same resource under
-    /// this node's name is then refused: two clusters of nodes with one prefix.
+    /// Sets a unique id for this machine. If another machine manages the same resource under this
+    /// node's name, two clusters of nodes share one prefix, and reading the record fails.
     pub fn machine(mut self, id: impl Into<String>) -> Self {
         self.machine_id = Some(id.into());
         self
@@ -121,8 +121,8 @@ impl fmt::Debug for EtcdOptions {
         f.debug_struct("EtcdOptions")
             .field("endpoints", &mask_credentials_of_all(&self.endpoints))
             .field("prefix", &self.prefix)
-            .field("deadline", &self.deadline)
-            .field("user", &self.user.as_ref().map(|(name, _)| name))
+            .field("deadline", &self.endpoint_timeout)
+            .field("user", &self.credentials.as_ref().map(|(name, _)| name))
             .finish_non_exhaustive()
     }
 }

@@ -16,7 +16,7 @@ const UNAUTHENTICATED: u64 = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
     /// The member is a learner or lags behind, and has not executed the request.
-    NotServing,
+    MemberNotServing,
     /// The member has no leader, has timed out or is damaged. The request may take effect.
     MemberFailed,
     /// The token is missing or has expired. The request was not executed.
@@ -25,17 +25,17 @@ pub(super) enum Refusal {
     BadCredentials,
     Forbidden,
     /// The gateway rejects a client certificate with a common name while authentication is enabled.
-    CommonName,
+    CommonNameRejected,
     NoSuchLease,
     NoSpace,
-    Invalid,
+    InvalidRequest,
 }
 
 impl Refusal {
     pub(super) fn new(code: u64, message: &str) -> Self {
         const REFUSALS_BY_MESSAGE: [(&str, Refusal); 7] = [
-            ("not supported for learner", Refusal::NotServing),
-            ("too many requests", Refusal::NotServing),
+            ("not supported for learner", Refusal::MemberNotServing),
+            ("too many requests", Refusal::MemberNotServing),
             ("invalid auth token", Refusal::LoginNeeded),
             ("revision of auth store is old", Refusal::LoginNeeded),
             ("user name is empty", Refusal::LoginNeeded),
@@ -48,25 +48,25 @@ impl Refusal {
         {
             return *refusal;
         }
-        let about_login = message.contains("auth") || message.contains("user");
+        let mentions_login = message.contains("auth") || message.contains("user");
         match code {
             UNAUTHENTICATED => Refusal::LoginNeeded,
             PERMISSION_DENIED => Refusal::Forbidden,
             RESOURCE_EXHAUSTED => Refusal::NoSpace,
             NOT_FOUND if message.contains("lease") => Refusal::NoSuchLease,
-            INVALID_ARGUMENT | FAILED_PRECONDITION if about_login => Refusal::BadCredentials,
-            INVALID_ARGUMENT => Refusal::Invalid,
+            INVALID_ARGUMENT | FAILED_PRECONDITION if mentions_login => Refusal::BadCredentials,
+            INVALID_ARGUMENT => Refusal::InvalidRequest,
             _ => Refusal::MemberFailed,
         }
     }
 
-    /// Recognizes a refusal by the gateway itself, which is not JSON.
+    /// Recognizes a refusal by the gateway itself, which comes as plain text instead of JSON.
     pub(super) fn from_plain_text(body: &str) -> Option<Self> {
         body.starts_with("CommonName of client")
-            .then_some(Refusal::CommonName)
+            .then_some(Refusal::CommonNameRejected)
     }
 
-    /// The kind of error, and etcd's message with a remedy.
+    /// Returns the error kind for this refusal, and etcd's message with a remedy if one is known.
     pub(super) fn error_kind_and_advice(self, message: String) -> (ErrorKind, String) {
         match self {
             Refusal::NoSpace => {
@@ -74,7 +74,7 @@ impl Refusal {
                     "compact and defragment etcd, then disarm its alarm (etcdctl alarm disarm)";
                 (ErrorKind::Full, format!("{message}: {remedy}"))
             }
-            Refusal::CommonName => {
+            Refusal::CommonNameRejected => {
                 let remedy = "with authentication enabled, use a client certificate without a \
                               common name (CN), and set `user` and `password_file`";
                 (ErrorKind::Denied, format!("{message}: {remedy}"))
@@ -83,10 +83,10 @@ impl Refusal {
             | Refusal::AuthDisabled
             | Refusal::BadCredentials
             | Refusal::Forbidden => (ErrorKind::Denied, message),
-            Refusal::NotServing
+            Refusal::MemberNotServing
             | Refusal::MemberFailed
             | Refusal::NoSuchLease
-            | Refusal::Invalid => (ErrorKind::Silent, message),
+            | Refusal::InvalidRequest => (ErrorKind::Silent, message),
         }
     }
 }

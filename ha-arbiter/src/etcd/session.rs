@@ -34,7 +34,7 @@ use crate::node::{Members, is_valid_name};
 use crate::record::Revision;
 use crate::schedule::next_multiple;
 pub use config::SessionConfig;
-use mirror::{ALIVE_PREFIX, Mirror};
+use mirror::{ALIVE_PREFIX, KeyMirror};
 use resource::Resource;
 
 /// The key of the lock that lets only one node fence at a time.
@@ -86,10 +86,10 @@ pub struct Session<T> {
     /// The names of removed resources. The session deletes those of their keys that are attached to
     /// the node's lease.
     removed_resources: BTreeSet<Arc<str>>,
-    mirror: Mirror,
-    pending: Vec<PendingTask<T>>,
+    mirror: KeyMirror,
+    pending_tasks: Vec<PendingTask<T>>,
     events: VecDeque<Event<T>>,
-    /// Notes to write, by key.
+    /// The notes that still have to be written to etcd or deleted there, by key.
     note_outbox: BTreeMap<Arc<str>, OutgoingNote>,
     /// Writes that the last read has shown to be necessary, such as deleting an unrenewed owner
     /// key. If they fail, the next read plans them again.
@@ -131,12 +131,12 @@ pub struct Session<T> {
 /// Schedules the calls of one kind (lease, read or write), of which at most one is in flight.
 #[derive(Debug)]
 struct CallLane<P> {
-    /// The call's id, its deadline and its purpose.
+    /// The id, the deadline and the purpose of the call in flight, if there is one.
     in_flight: Option<(u64, Duration, P)>,
     /// When the periodic call is due.
-    due_at: Duration,
-    /// The last call has failed. Until `due_at`, only a caller's request starts another call, so
-    /// that background work does not retry in a tight loop.
+    periodic_call_due_at: Duration,
+    /// The last call has failed. Until `periodic_call_due_at`, only a caller's request starts
+    /// another call, so that background work does not retry in a tight loop.
     last_call_failed: bool,
 }
 
@@ -164,11 +164,11 @@ struct PendingTask<T> {
 enum Task {
     Request(Request),
     /// The first step of [`Session::forget`], which reads the record.
-    ReadToForget,
+    ReadRecordToForget,
     /// The second step of [`Session::forget`], which replaces this record by a note.
-    Forget(Entry),
+    ForgetRecord(Entry),
     /// Deletes the record without keeping it, for [`Session::discard`].
-    Discard,
+    DiscardRecord,
 }
 
 #[derive(Debug)]
@@ -187,14 +187,14 @@ impl<T> Session<T> {
     #[must_use]
     pub fn new(config: SessionConfig) -> Self {
         Session {
-            alive_key: format!("{ALIVE_PREFIX}{}", config.node).into(),
+            alive_key: format!("{ALIVE_PREFIX}{}", config.node_name).into(),
             config,
             now: Duration::ZERO,
             last_call_id: 0,
             resources: BTreeMap::new(),
             removed_resources: BTreeSet::new(),
-            mirror: Mirror::default(),
-            pending: Vec::new(),
+            mirror: KeyMirror::default(),
+            pending_tasks: Vec::new(),
             events: VecDeque::new(),
             note_outbox: BTreeMap::new(),
             upkeep_changes: Vec::new(),
@@ -216,7 +216,8 @@ impl<T> Session<T> {
         }
     }
 
-    /// Adds a resource, or replaces its members and what is [`known`](Self::known) of it.
+    /// Adds a resource. For a resource that was already added, replaces its members and the
+    /// [`known`](Self::known) state of the etcd cluster.
     ///
     /// # Errors
     ///
@@ -225,15 +226,17 @@ impl<T> Session<T> {
         if !is_valid_name(resource) {
             return Err(config_error(resource, "invalid resource name"));
         }
-        if members.node(&self.config.node).is_none() {
+        if members.node(&self.config.node_name).is_none() {
             return Err(config_error(
                 resource,
-                format!("{} is not one of its nodes", self.config.node),
+                format!("{} is not one of its nodes", self.config.node_name),
             ));
         }
         self.removed_resources.remove(resource);
-        let added = Resource::new(resource, members, known, self.resources.remove(resource));
-        self.resources.insert(Arc::clone(&added.name), added);
+        let added_resource =
+            Resource::new(resource, members, known, self.resources.remove(resource));
+        self.resources
+            .insert(Arc::clone(&added_resource.name), added_resource);
         Ok(())
     }
 
@@ -245,25 +248,28 @@ impl<T> Session<T> {
         self.fail_pending_tasks(&error, |pending| *pending.resource == *resource);
     }
 
-    /// Queues a request. It results in exactly one [`Event`], within the request timeout.
+    /// Queues a request to etcd. The request results in exactly one [`Event`], within the request
+    /// timeout.
     pub fn ask(&mut self, now: Duration, resource: &str, tag: T, request: Request) {
         if matches!(request, Request::Acquire(_) | Request::Renew(_))
             && let Some(resource) = self.resources.get_mut(resource)
         {
-            resource.owner_key_expires_at = now + self.config.lease;
+            resource.owner_key_expires_at = now + self.config.lease_length;
         }
         self.queue_task(now, resource, tag, Task::Request(request));
     }
 
-    /// As [`Etcd::forget`](super::Etcd::forget). On success its event is that of a
-    /// [`Request::Observe`] that found no record.
+    /// Queues the deletion of the record, as [`Etcd::forget`](super::Etcd::forget) performs it. On
+    /// success, the event is that of a [`Request::Observe`] that found no record.
     pub fn forget(&mut self, now: Duration, resource: &str, tag: T) {
-        self.queue_task(now, resource, tag, Task::ReadToForget);
+        self.queue_task(now, resource, tag, Task::ReadRecordToForget);
     }
 
-    /// As [`Etcd::discard`](super::Etcd::discard), with the event of [`forget`](Self::forget).
+    /// Queues the deletion of the record without keeping a copy, as
+    /// [`Etcd::discard`](super::Etcd::discard) performs it. The event is the same as for
+    /// [`forget`](Self::forget).
     pub fn discard(&mut self, now: Duration, resource: &str, tag: T) {
-        self.queue_task(now, resource, tag, Task::Discard);
+        self.queue_task(now, resource, tag, Task::DiscardRecord);
     }
 
     /// Ends this session's lease on one resource now, and leaves the record as it is.
@@ -271,7 +277,7 @@ impl<T> Session<T> {
         if let Some(resource) = self.resources.get_mut(resource)
             && !std::mem::take(&mut resource.owner_key_expires_at).is_zero()
         {
-            self.read_lane.due_at = Duration::ZERO;
+            self.read_lane.periodic_call_due_at = Duration::ZERO;
         }
     }
 
@@ -282,15 +288,15 @@ impl<T> Session<T> {
         let Some(resource) = self.resources.get_mut(resource) else {
             return;
         };
-        let before = resource.notes_on_node_lease.remove(&key);
-        if let (Some(own), Lifetime::Node) = (&text, lifetime) {
+        let previous_text = resource.notes_on_node_lease.remove(&key);
+        if let (Some(new_text), Lifetime::Node) = (&text, lifetime) {
             resource
                 .notes_on_node_lease
-                .insert(Arc::clone(&key), Arc::clone(own));
+                .insert(Arc::clone(&key), Arc::clone(new_text));
             // Queue no write if the text is unchanged, or if the resource has no successful read
             // yet. Only a read shows whether another machine uses this node's name;
             // `plan_upkeep_writes` then queues the note.
-            if before == text || !resource.was_read_successfully() {
+            if previous_text == text || !resource.was_read_successfully() {
                 return;
             }
         }
@@ -304,8 +310,9 @@ impl<T> Session<T> {
             .remove(format!("{resource}/{NOTES_PREFIX}{name}").as_str());
     }
 
-    /// From now on, each renewal and each write is a [sign of life](Self::heard) in the same transaction. Call it before
-    /// promising a [client lease](crate::Silence) in a note. An etcd that is full then confirms no renewal.
+    /// Makes each later renewal and write include a [sign of life](Self::heard) in the same
+    /// transaction. Call this before promising a [client lease](crate::Silence) in a note. A full
+    /// etcd then confirms no renewal, because each renewal writes a key.
     pub fn show_renewals(&mut self) {
         self.renewals_write_alive_key = true;
     }
@@ -313,15 +320,16 @@ impl<T> Session<T> {
     /// Takes or releases the lock that lets only one node of the prefix fence at a time.
     pub fn want_fence_lock(&mut self, wanted: bool) {
         if std::mem::replace(&mut self.wants_fence_lock, wanted) != wanted {
-            self.read_lane.due_at = Duration::ZERO;
+            self.read_lane.periodic_call_due_at = Duration::ZERO;
         }
     }
 
-    /// The next call to make. Repeat until it is `None`, after queueing all requests that are due.
+    /// Returns the next call to send to etcd. Queue all requests that are due first, and then poll
+    /// until the result is `None`.
     pub fn poll(&mut self, now: Duration) -> Option<Call> {
         self.now = now;
         self.expire_overdue_work();
-        let (id, deadline) = (self.last_call_id + 1, now + self.config.timeout);
+        let (id, deadline) = (self.last_call_id + 1, now + self.config.request_timeout);
         let command = if let Some((purpose, command)) = self.next_lease_call() {
             self.lease_lane.in_flight = Some((id, deadline, purpose));
             command
@@ -331,10 +339,13 @@ impl<T> Session<T> {
         } else {
             let read = self.next_read()?;
             self.read_lane.in_flight = Some((id, deadline, read));
-            let sign = self
+            let alive_key_lease = self
                 .lease
-                .filter(|_| self.renewals_write_alive_key && read.barrier);
-            Command::Read(read, sign.map(|lease| self.put_alive_key_operation(lease)))
+                .filter(|_| self.renewals_write_alive_key && read.uses_write_barrier);
+            Command::Read(
+                read,
+                alive_key_lease.map(|lease| self.put_alive_key_operation(lease)),
+            )
         };
         self.last_call_id = id;
         Some(Call {
@@ -344,8 +355,8 @@ impl<T> Session<T> {
         })
     }
 
-    /// Processes the reply to a call. A reply answers nothing once [`poll`](Self::poll) has timed
-    /// its call out.
+    /// Processes the reply to a call. A reply that arrives after [`poll`](Self::poll) has timed its
+    /// call out answers no request.
     pub fn handle_reply(&mut self, now: Duration, reply: Reply) {
         self.now = now;
         self.last_error = reply.result.as_ref().err().cloned();
@@ -361,29 +372,34 @@ impl<T> Session<T> {
         }
     }
 
-    /// The next outcome of a request.
+    /// Removes and returns the oldest outcome of a request, if there is one.
     pub fn next_event(&mut self) -> Option<Event<T>> {
         self.events.pop_front()
     }
 
-    /// When to poll again, unless there is a request or a reply before.
+    /// The time of the next poll. The caller must poll earlier if it queues a request or receives a
+    /// reply.
     #[must_use]
     pub fn next_poll(&self) -> Duration {
-        let lanes = self
+        let next_lane_timer = self
             .lease_lane
-            .next_timer()
-            .min(self.read_lane.next_timer())
-            .min(self.write_lane.next_timer());
-        self.pending
+            .next_wakeup_at()
+            .min(self.read_lane.next_wakeup_at())
+            .min(self.write_lane.next_wakeup_at());
+        self.pending_tasks
             .first()
-            .map_or(lanes, |oldest| lanes.min(oldest.deadline))
+            .map_or(next_lane_timer, |oldest_task| {
+                next_lane_timer.min(oldest_task.deadline)
+            })
     }
 
     /// Whether all requests are answered and all notes written.
     #[must_use]
     pub fn is_flushed(&self) -> bool {
-        let idle = self.read_lane.in_flight.is_none() && self.write_lane.in_flight.is_none();
-        idle && self.pending.is_empty()
+        let no_read_or_write_in_flight =
+            self.read_lane.in_flight.is_none() && self.write_lane.in_flight.is_none();
+        no_read_or_write_in_flight
+            && self.pending_tasks.is_empty()
             && self.note_outbox.is_empty()
             && self.upkeep_changes.is_empty()
     }
@@ -391,10 +407,10 @@ impl<T> Session<T> {
     /// A resource's notes by name, as of the last read.
     #[must_use]
     pub fn notes(&self, resource: &str) -> &BTreeMap<String, Note> {
-        static NONE: BTreeMap<String, Note> = BTreeMap::new();
+        static NO_NOTES: BTreeMap<String, Note> = BTreeMap::new();
         self.resources
             .get(resource)
-            .map_or(&NONE, |resource| &resource.notes)
+            .map_or(&NO_NOTES, |resource| &resource.notes)
     }
 
     /// A counter that increases whenever [`notes`](Self::notes) change. It is zero until they have
@@ -406,42 +422,47 @@ impl<T> Session<T> {
             .map_or(0, |resource| resource.notes_version)
     }
 
-    /// The cluster's identity and revisions, for the next process to pass to [`add`](Self::add).
+    /// The etcd cluster's identity and newest revisions, which the next process passes to
+    /// [`add`](Self::add).
     #[must_use]
     pub fn known(&self, resource: &str) -> Option<Known> {
         self.resources.get(resource)?.known_cluster
     }
 
-    /// When a new sign of life of `node` was last read. A session gives one in each renewal
-    /// interval, and an agent of version 0.2.0 every 6.7 s.
+    /// The time at which this session last read a new sign of life of `node`. A session writes a
+    /// sign of life in each renewal interval, and an agent of version 0.2.0 writes one every 6.7 s.
     #[must_use]
     pub fn heard(&self, node: &str) -> Option<Duration> {
         self.mirror.last_heard_at(node)
     }
 
-    /// The record's revision in the last read, which [`notes`](Self::notes) and [`heard`](Self::heard) are from.
+    /// The record's revision in the last read of etcd. [`notes`](Self::notes) and
+    /// [`heard`](Self::heard) come from that same read.
     #[must_use]
     pub fn read_revision(&self, resource: &str) -> Option<Revision> {
         let record = self.resources.get(resource)?.record.as_ref().ok()?;
-        record.map(|seen| seen.revision)
+        record.map(|last_record| last_record.revision)
     }
 
-    /// Since when every read has succeeded. `None` if the last one failed, or is overdue.
+    /// The time since which every read of etcd has succeeded. Returns `None` if the last read has
+    /// failed, or the next one is overdue.
     #[must_use]
     pub fn reachable_since(&self) -> Option<Duration> {
-        let (first, last) = self.successful_reads_span?;
-        (self.now <= last + self.config.renew + self.config.timeout).then_some(first)
+        let (first_read_at, last_read_at) = self.successful_reads_span?;
+        (self.now <= last_read_at + self.config.renewal_interval + self.config.request_timeout)
+            .then_some(first_read_at)
     }
 
     /// Whether this node held the [fence lock](Self::want_fence_lock) at the last read.
     #[must_use]
     pub fn holds_fence_lock(&self) -> bool {
-        let is_ours = |lock: &Entry| {
-            lock.value == self.config.node && lock.revision != self.released_fence_lock_revision
+        let is_our_lock = |lock: &Entry| {
+            lock.value == self.config.node_name
+                && lock.revision != self.released_fence_lock_revision
         };
         self.wants_fence_lock
             && self.reachable_since().is_some()
-            && self.mirror.get(FENCE_LOCK_KEY).is_some_and(is_ours)
+            && self.mirror.get(FENCE_LOCK_KEY).is_some_and(is_our_lock)
     }
 
     /// Why this node has no lease, while etcd is too full to grant one. Reads still succeed then.
@@ -462,18 +483,18 @@ impl<T> Session<T> {
 
     fn queue_task(&mut self, now: Duration, name: &str, tag: T, task: Task) {
         let resource = self.resources.get(name);
-        let pending = PendingTask {
+        let pending_task = PendingTask {
             resource: resource.map_or_else(|| name.into(), |resource| Arc::clone(&resource.name)),
             tag,
             task,
-            deadline: now + self.config.timeout,
+            deadline: now + self.config.request_timeout,
             position_in_call: None,
         };
         match resource {
-            Some(_) => self.pending.push(pending),
+            Some(_) => self.pending_tasks.push(pending_task),
             None => {
                 let error = config_error(name, "it was not added to the etcd session");
-                self.events.push_back(pending.into_event(Err(error)));
+                self.events.push_back(pending_task.into_event(Err(error)));
             }
         }
     }
@@ -485,17 +506,17 @@ impl<T> Session<T> {
             Lifetime::For(length) => now < *note.first_polled_at.get_or_insert(now) + length,
             _ => true,
         });
-        let overdue = [
+        let overdue_call_ids = [
             self.lease_lane.overdue_call_id(now),
             self.read_lane.overdue_call_id(now),
             self.write_lane.overdue_call_id(now),
         ];
-        for id in overdue.into_iter().flatten() {
+        for id in overdue_call_ids.into_iter().flatten() {
             let result = Err(self.timeout_error());
             self.handle_reply(now, Reply { id, result });
         }
         if self
-            .pending
+            .pending_tasks
             .first()
             .is_some_and(|oldest| now >= oldest.deadline)
         {
@@ -504,25 +525,27 @@ impl<T> Session<T> {
     }
 
     fn timeout_error(&self) -> Error {
-        let known = self.last_error.as_ref().or(self.lease_refusal());
-        known.cloned().unwrap_or_else(|| {
-            let why = format!("no response within {:?}", self.config.timeout);
+        let last_known_error = self.last_error.as_ref().or(self.lease_refusal());
+        last_known_error.cloned().unwrap_or_else(|| {
+            let why = format!("no response within {:?}", self.config.request_timeout);
             Error::new(ErrorKind::Silent, "etcd", why)
         })
     }
 
-    /// Ends each pending task for which `affected` holds with `error`.
-    fn fail_pending_tasks(&mut self, error: &Error, affected: impl Fn(&PendingTask<T>) -> bool) {
-        let failed = self.pending.extract_if(.., |pending| affected(pending));
+    /// Ends each pending task for which `is_affected` holds with `error`.
+    fn fail_pending_tasks(&mut self, error: &Error, is_affected: impl Fn(&PendingTask<T>) -> bool) {
+        let failed_tasks = self
+            .pending_tasks
+            .extract_if(.., |pending| is_affected(pending));
         self.events
-            .extend(failed.map(|pending| pending.into_event(Err(error.clone()))));
+            .extend(failed_tasks.map(|pending| pending.into_event(Err(error.clone()))));
     }
 }
 
 impl<P: Copy> CallLane<P> {
     const IDLE: Self = CallLane {
         in_flight: None,
-        due_at: Duration::ZERO,
+        periodic_call_due_at: Duration::ZERO,
         last_call_failed: false,
     };
 
@@ -538,16 +561,17 @@ impl<P: Copy> CallLane<P> {
             .and_then(|(id, deadline, _)| (now >= deadline).then_some(id))
     }
 
-    fn next_timer(&self) -> Duration {
+    fn next_wakeup_at(&self) -> Duration {
         self.in_flight
-            .map_or(self.due_at, |(_, deadline, _)| deadline)
+            .map_or(self.periodic_call_due_at, |(_, deadline, _)| deadline)
     }
 
-    /// Whether the periodic call is due. If so, schedules the next one.
+    /// Returns whether the periodic call is due, and if so, schedules the next periodic call.
     fn take_due_periodic_call(&mut self, now: Duration, interval: Duration) -> bool {
-        let is_due = now >= self.due_at;
+        let is_due = now >= self.periodic_call_due_at;
         if is_due {
-            (self.due_at, self.last_call_failed) = (next_multiple(now, interval), false);
+            (self.periodic_call_due_at, self.last_call_failed) =
+                (next_multiple(now, interval), false);
         }
         is_due
     }
@@ -557,7 +581,7 @@ impl<T> PendingTask<T> {
     fn is_read(&self) -> bool {
         matches!(
             self.task,
-            Task::Request(Request::Observe | Request::Renew(_)) | Task::ReadToForget
+            Task::Request(Request::Observe | Request::Renew(_)) | Task::ReadRecordToForget
         )
     }
 
@@ -598,7 +622,8 @@ fn config_error(resource: &str, why: impl Into<String>) -> Error {
     Error::new(ErrorKind::Config, format!("resource {resource}"), why)
 }
 
-/// The error of a call that has failed, or got the response to another kind of command.
+/// Returns the error of a call that has failed, or that has received the response to another kind
+/// of command.
 fn call_error(result: Result<Response>) -> Error {
     result
         .err()

@@ -6,8 +6,8 @@ use serde::Deserialize;
 
 use crate::error::{Error, ErrorKind, Result};
 
-pub(super) fn check_voters(voters: Option<usize>, single_witness: bool) -> Result<()> {
-    let Some(voters) = voters.filter(|voters| *voters < 3 && !single_witness) else {
+pub(super) fn check_voters(voters: Option<usize>, allows_single_witness: bool) -> Result<()> {
+    let Some(voters) = voters.filter(|voters| *voters < 3 && !allows_single_witness) else {
         return Ok(());
     };
     let why = format!(
@@ -41,17 +41,17 @@ pub(super) fn silent_members_warning(
 ) -> Option<String> {
     // A busy member may miss one request, so the members are asked a second time before any is
     // reported as silent.
-    let is_suspect = voters >= 3 && !list_silent_members().is_empty();
-    let silent = if is_suspect {
+    let first_check_found_silent_member = voters >= 3 && !list_silent_members().is_empty();
+    let silent_members = if first_check_found_silent_member {
         list_silent_members()
     } else {
         Vec::new()
     };
-    (!silent.is_empty() && voters.saturating_sub(silent.len() + 1) <= voters / 2).then(|| {
+    (!silent_members.is_empty() && voters.saturating_sub(silent_members.len() + 1) <= voters / 2).then(|| {
         format!(
             "etcd at {} does not answer or has no leader, so the service stops if a node fails too, even one that is \
              confirmed off. If that machine runs, start its member or open its peer port; if it never returns, `failover enable automatic` replaces it",
-            silent.join(" and ")
+            silent_members.join(" and ")
         )
     })
 }
@@ -71,14 +71,15 @@ pub(super) fn reject_duplicate_node_name(
     machine: Option<&str>,
 ) -> Result<()> {
     #[derive(Deserialize)]
-    struct Writer {
+    struct WriterIdentity {
         node: String,
         machine: String,
     }
-    let is_foreign = |machine| {
-        serde_json::from_str(value).is_ok_and(|by: Writer| by.node == node && by.machine != machine)
+    let is_from_other_machine = |machine| {
+        serde_json::from_str(value)
+            .is_ok_and(|writer: WriterIdentity| writer.node == node && writer.machine != machine)
     };
-    if !machine.is_some_and(is_foreign) {
+    if !machine.is_some_and(is_from_other_machine) {
         return Ok(());
     }
     let why = format!(

@@ -48,10 +48,10 @@ pub(super) fn parse_u64(value: &Value) -> Result<u64> {
         Value::String(digits) => {
             // etcd's lease ids can be negative, so a negative number is accepted and kept as its
             // bit pattern.
-            let signed = digits.parse::<i64>().map(|number| number as u64);
+            let parsed_as_signed = digits.parse::<i64>().map(|number| number as u64);
             digits
                 .parse()
-                .or(signed)
+                .or(parsed_as_signed)
                 .map_err(|_| malformed_error("a number", value))
         }
         _ => value
@@ -86,19 +86,23 @@ struct Stored {
 }
 
 pub(super) fn encode_record(record: &Record, members: &Members, resource: &str) -> Result<String> {
-    let name = |node| {
+    let node_name = |node| {
         members.name(node).map(str::to_owned).ok_or_else(|| {
             let why = format!("node {node:?} is not one of its nodes");
             Error::new(ErrorKind::Config, format!("resource {resource}"), why)
         })
     };
-    let stored = Stored {
+    let stored_record = Stored {
         epoch: record.epoch,
-        owner: name(record.owner)?,
-        current: record.current.iter().map(name).collect::<Result<_>>()?,
+        owner: node_name(record.owner)?,
+        current: record
+            .current
+            .iter()
+            .map(node_name)
+            .collect::<Result<_>>()?,
         lease: u64::try_from(record.lease.as_millis()).unwrap_or(u64::MAX),
     };
-    serde_json::to_string(&stored).map_err(|error| {
+    serde_json::to_string(&stored_record).map_err(|error| {
         Error::new(
             ErrorKind::Malformed,
             format!("resource {resource}"),
@@ -115,15 +119,15 @@ pub(super) fn decode_record(value: &Value, members: &Members, resource: &str) ->
 
 pub(super) fn parse_record(bytes: &[u8], members: &Members, resource: &str) -> Result<Record> {
     let object = || format!("etcd, the record of {resource}");
-    let stored: Stored = serde_json::from_slice(bytes)
+    let stored_record: Stored = serde_json::from_slice(bytes)
         .map_err(|error| Error::new(ErrorKind::Malformed, object(), error.to_string()))?;
     // Epochs grow by one, so no real record has an epoch this large. Refusing it keeps the next
     // increment from overflowing.
-    if stored.epoch > u64::MAX / 2 {
-        let why = format!("there is no epoch {}", stored.epoch);
+    if stored_record.epoch > u64::MAX / 2 {
+        let why = format!("there is no epoch {}", stored_record.epoch);
         return Err(Error::new(ErrorKind::Malformed, object(), why));
     }
-    let node = |name: &String| {
+    let node_by_name = |name: &String| {
         members.node(name).ok_or_else(|| {
             let why = format!(
                 "it names {name:?}, which is not a node of this resource: use the same placement on all nodes. \
@@ -134,10 +138,14 @@ pub(super) fn parse_record(bytes: &[u8], members: &Members, resource: &str) -> R
         })
     };
     Ok(Record {
-        epoch: stored.epoch,
-        owner: node(&stored.owner)?,
-        current: stored.current.iter().map(node).collect::<Result<Nodes>>()?,
-        lease: Duration::from_millis(stored.lease),
+        epoch: stored_record.epoch,
+        owner: node_by_name(&stored_record.owner)?,
+        current: stored_record
+            .current
+            .iter()
+            .map(node_by_name)
+            .collect::<Result<Nodes>>()?,
+        lease: Duration::from_millis(stored_record.lease),
     })
 }
 

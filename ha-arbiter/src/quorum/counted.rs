@@ -57,7 +57,7 @@ pub struct Counted {
     last_poll_at: Option<Duration>,
     was_connected: bool,
     last_connection_counter: u64,
-    generation: u64,
+    last_data_generation: u64,
 }
 
 impl Counted {
@@ -68,61 +68,64 @@ impl Counted {
         Counted {
             is_counted_as_voter: true,
             was_connected: same_boot,
-            generation,
+            last_data_generation: generation,
             ..Counted::default()
         }
     }
 
-    /// Processes the observation at `now`. `notices` is DRBD's failure detection time.
-    pub fn poll(&mut self, now: Duration, notices: Duration, seen: &Pair) {
+    /// Processes the observation at `now`. `loss_detection_time` is DRBD's failure detection time.
+    pub fn poll(&mut self, now: Duration, loss_detection_time: Duration, pair: &Pair) {
         let polled_recently = self
             .last_poll_at
             .is_some_and(|last_poll_at| now <= last_poll_at + MAX_POLL_GAP);
-        let may_have_missed_resync = !polled_recently && seen.generation != self.generation;
+        let may_have_missed_resync =
+            !polled_recently && pair.generation != self.last_data_generation;
         let has_reconnected =
-            self.last_poll_at.is_some() && seen.meetings != self.last_connection_counter;
+            self.last_poll_at.is_some() && pair.meetings != self.last_connection_counter;
         // This node cannot rely on its vote while the peer is a Primary that resyncs from it. That
         // peer can keep quorum alone as soon as the resync ends, and this node may never learn that
         // it has ended.
-        let good = seen.good && !(seen.behind && seen.served);
-        if !good
+        let is_local_disk_eligible = pair.good && !(pair.behind && pair.served);
+        if !is_local_disk_eligible
             || may_have_missed_resync
             || has_reconnected
-            || (seen.connected && !self.was_connected)
+            || (pair.connected && !self.was_connected)
         {
             (self.is_counted_as_voter, self.in_sync_since) = (false, None);
         }
-        self.in_sync_since =
-            (good && seen.connected && !seen.behind).then(|| self.in_sync_since.unwrap_or(now));
-        let has_outlasted_detection =
-            |in_sync_since| now >= in_sync_since + required_connection_time(notices);
-        self.is_counted_as_voter |= seen.serves
-            || (good && seen.behind)
-            || self.in_sync_since.is_some_and(has_outlasted_detection);
-        (self.last_poll_at, self.was_connected) = (Some(now), seen.connected);
-        (self.last_connection_counter, self.generation) = (seen.meetings, seen.generation);
+        self.in_sync_since = (is_local_disk_eligible && pair.connected && !pair.behind)
+            .then(|| self.in_sync_since.unwrap_or(now));
+        let has_outlasted_loss_detection =
+            |in_sync_since| now >= in_sync_since + required_connection_time(loss_detection_time);
+        self.is_counted_as_voter |= pair.serves
+            || (is_local_disk_eligible && pair.behind)
+            || self.in_sync_since.is_some_and(has_outlasted_loss_detection);
+        (self.last_poll_at, self.was_connected) = (Some(now), pair.connected);
+        (self.last_connection_counter, self.last_data_generation) =
+            (pair.meetings, pair.generation);
     }
 
     /// Returns this node's DRBD data generation if the peer is known to count this node as a voter,
     /// and so cannot keep quorum alone.
     #[must_use]
     pub fn sure_of(&self) -> Option<u64> {
-        self.is_counted_as_voter.then_some(self.generation)
+        self.is_counted_as_voter
+            .then_some(self.last_data_generation)
     }
 
-    /// When the peer's agent will know that its vote counts, if nothing changes. `None` while the
-    /// peer is disconnected or behind.
+    /// The time at which the peer's agent will know that this node counts the peer as a voter, if
+    /// nothing changes. Returns `None` while the peer is disconnected or behind.
     #[must_use]
-    pub fn sure_there(&self, notices: Duration) -> Option<Duration> {
-        Some(self.in_sync_since? + required_connection_time(notices) + MAX_POLL_GAP)
+    pub fn sure_there(&self, loss_detection_time: Duration) -> Option<Duration> {
+        Some(self.in_sync_since? + required_connection_time(loss_detection_time) + MAX_POLL_GAP)
     }
 }
 
 /// How long a connection must last to prove that it works in both directions. If only the direction
 /// towards the peer has failed, the peer detects that first, and this node up to one detection time
 /// later.
-fn required_connection_time(notices: Duration) -> Duration {
-    2 * notices + MAX_POLL_GAP
+fn required_connection_time(loss_detection_time: Duration) -> Duration {
+    2 * loss_detection_time + MAX_POLL_GAP
 }
 
 #[cfg(test)]

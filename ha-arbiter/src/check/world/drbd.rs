@@ -1,20 +1,20 @@
-//! The behaviour of DRBD, and the events of nodes, links and clocks.
+//! Models the behaviour of DRBD, and the events of nodes, links and clocks.
 
 use super::*;
 
 impl<const N: usize> World<N> {
     pub(super) fn disconnect(&mut self, one: Node, other: Node) {
         for (me, peer) in [(one, other), (other, one)] {
-            let good = self.host(peer).disk == Disk::UpToDate;
+            let is_peer_up_to_date = self.host(peer).disk == Disk::UpToDate;
             let host = self.host_mut(me);
-            if !host.connected.contains(peer) {
+            if !host.connected_peers.contains(peer) {
                 continue;
             }
-            host.connected = host.connected.without(peer);
+            host.connected_peers = host.connected_peers.without(peer);
             host.lost_connection_since_poll = true;
-            if host.primary
-                && good
-                && !is_rule_broken(Broken::NoFreeze)
+            if host.is_primary
+                && is_peer_up_to_date
+                && !is_rule_broken(BrokenRule::IoNotSuspended)
                 && !host.has_bounded_clocks()
             {
                 host.io_suspended_for_peers = host.io_suspended_for_peers.with(peer);
@@ -25,27 +25,27 @@ impl<const N: usize> World<N> {
     /// Connects two nodes. Returns `false`, and changes nothing, if DRBD would refuse the
     /// connection.
     pub(super) fn connect(&mut self, one: Node, other: Node) -> bool {
-        let pairs = [(one, other), (other, one)];
-        if self.host(one).primary && self.host(other).primary {
+        let directions = [(one, other), (other, one)];
+        if self.host(one).is_primary && self.host(other).is_primary {
             return false;
         }
-        let lacks = pairs.map(|(me, peer)| self.lacks_write_held_by(me, peer));
-        for (at, (me, _)) in pairs.into_iter().enumerate() {
+        let lacks_peer_write = directions.map(|(me, peer)| self.lacks_write_held_by(me, peer));
+        for (direction, (me, _)) in directions.into_iter().enumerate() {
             // In DRBD a Primary cannot be the target of a resync.
-            if lacks[at]
-                && (lacks[1 - at] || self.host(me).primary)
+            if lacks_peer_write[direction]
+                && (lacks_peer_write[1 - direction] || self.host(me).is_primary)
                 && self.host(me).disk != Disk::Failed
             {
                 return false;
             }
         }
-        for (at, (me, peer)) in pairs.into_iter().enumerate() {
+        for (direction, (me, peer)) in directions.into_iter().enumerate() {
             let host = self.host_mut(me);
-            host.connected = host.connected.with(peer);
+            host.connected_peers = host.connected_peers.with(peer);
             host.undetected_lost_peers = host.undetected_lost_peers.without(peer);
             host.io_suspended_for_peers = host.io_suspended_for_peers.without(peer);
             host.outdated_peers = host.outdated_peers.without(peer);
-            if lacks[at] && host.disk == Disk::UpToDate {
+            if lacks_peer_write[direction] && host.disk == Disk::UpToDate {
                 host.disk = Disk::Behind;
             }
             if let Some(call) = host
@@ -56,7 +56,7 @@ impl<const N: usize> World<N> {
                 call.peer_reconnected = true;
             }
             if host.handler_call.is_some_and(|call| call.peer_reconnected)
-                && !is_rule_broken(Broken::OldVerdict)
+                && !is_rule_broken(BrokenRule::StaleHandlerResultAccepted)
             {
                 host.abort_handler_call();
             }
@@ -65,12 +65,12 @@ impl<const N: usize> World<N> {
     }
 
     pub(super) fn crash(&mut self, me: Node) {
-        for peer in self.host(me).connected.iter() {
+        for peer in self.host(me).connected_peers.iter() {
             self.disconnect(me, peer);
         }
         let host = self.host_mut(me);
-        host.up = false;
-        (host.primary, host.serving) = (false, false);
+        host.is_up = false;
+        (host.is_primary, host.is_serving) = (false, false);
         host.undetected_lost_peers = Nodes::NONE;
         host.io_suspended_for_peers = Nodes::NONE;
         host.started_action = None;
@@ -79,7 +79,8 @@ impl<const N: usize> World<N> {
         host.restart_agent(LONG_AGO);
     }
 
-    /// DRBD marks the disk of a standby as Outdated before it disconnects, and tells the Primary.
+    /// Disconnects the standby `me` cleanly from `primary`. DRBD marks the standby's disk as
+    /// Outdated before it disconnects, and tells the Primary.
     pub(super) fn disconnect_cleanly(&mut self, me: Node, primary: Node) {
         self.host_mut(me).disk = Disk::Behind;
         self.disconnect(me, primary);
@@ -89,39 +90,39 @@ impl<const N: usize> World<N> {
 
     pub(super) fn acknowledge_write(&mut self, me: Node) {
         let host = self.host(me);
-        let holders = host
-            .connected
+        let holder_bits = host
+            .connected_peers
             .with(me)
             .iter()
             .filter(|&node| self.host(node).disk == Disk::UpToDate)
-            .fold(0, |holders, node| holders | 1 << node.place());
-        if holders != 0 && holders != Self::ALL_NODE_BITS {
-            self.write_holder_set_mask |= 1 << holders;
+            .fold(0, |holder_bits, node| holder_bits | 1 << node.place());
+        if holder_bits != 0 && holder_bits != Self::ALL_NODE_BITS {
+            self.write_holder_set_mask |= 1 << holder_bits;
         }
     }
 
     pub(super) fn finish_resync(&mut self, me: Node, source: Node) {
-        let mut written = 0;
+        let mut new_holder_set_mask = 0;
         for holders in (0..Self::ALL_NODE_BITS)
             .filter(|holders| self.write_holder_set_mask & (1 << holders) != 0)
         {
-            let had = holders & (1 << source.place()) != 0;
-            let new_holders = if had {
+            let source_has_write = holders & (1 << source.place()) != 0;
+            let new_holders = if source_has_write {
                 holders | 1 << me.place()
             } else {
                 holders & !(1 << me.place())
             };
             if new_holders != Self::ALL_NODE_BITS {
-                written |= 1 << new_holders;
+                new_holder_set_mask |= 1 << new_holders;
             }
         }
-        self.write_holder_set_mask = written;
+        self.write_holder_set_mask = new_holder_set_mask;
         self.host_mut(me).disk = Disk::UpToDate;
     }
 
     pub(super) fn boot(&mut self, me: Node) {
         let host = self.host_mut(me);
-        host.up = true;
+        host.is_up = true;
         if host.disk == Disk::Failed {
             // After a reboot the disk works again, and does not know which writes it has missed.
             host.disk = Disk::UpToDate;
@@ -133,11 +134,11 @@ impl<const N: usize> World<N> {
     pub(super) fn disconnect_on_false_alarm(&mut self, bounds: &Bounds, me: Node, peer: Node) {
         self.cut_link(bounds, me, peer);
         let agent = &mut self.host_mut(me).agent;
-        if let Some(seen) = agent
+        if let Some(last_record) = agent
             .last_record
-            .filter(|_| is_rule_broken(Broken::AlarmIsEvidence))
+            .filter(|_| is_rule_broken(BrokenRule::MissedHeartbeatCountsAsFenced))
         {
-            agent.proved_off(peer, seen.revision);
+            agent.proved_off(peer, last_record.revision);
         }
     }
 
@@ -145,7 +146,7 @@ impl<const N: usize> World<N> {
         self.disconnect(one, other);
         for (me, peer) in [(one, other), (other, one)] {
             let host = self.host_mut(me);
-            if bounds.connection_renews_lease && host.primary {
+            if bounds.connection_renews_lease && host.is_primary {
                 host.undetected_lost_peers = host.undetected_lost_peers.with(peer);
             }
         }
@@ -155,7 +156,7 @@ impl<const N: usize> World<N> {
     pub(super) fn advance_clocks(&mut self, bounds: &Bounds, slow_node: Option<Node>) {
         self.clock_may_lag &= slow_node.is_none();
         for host in &mut self.hosts {
-            if !is_rule_broken(Broken::LossNoticedLate) {
+            if !is_rule_broken(BrokenRule::LinkFailureNoticedLate) {
                 host.undetected_lost_peers = Nodes::NONE;
             }
             host.engine_confirmed_renewal_at -= TICK;
@@ -174,16 +175,16 @@ impl<const N: usize> World<N> {
             if let Some(silence) = &mut agent.peer_silence {
                 silence.since -= TICK;
             }
-            if let Some(asked) = &mut agent.pending_request {
-                asked.sent_at -= TICK;
+            if let Some(pending_request) = &mut agent.pending_request {
+                pending_request.sent_at -= TICK;
             }
         }
         for me in (0..N).map(node) {
             // The watchdog resets a Primary whose lease has ended.
-            if self.host(me).primary
+            if self.host(me).is_primary
                 && !bounds.has_client_lease(me)
                 && self.host(me).agent.until() <= NOW
-                && !is_rule_broken(Broken::NoWatchdog)
+                && !is_rule_broken(BrokenRule::NoWatchdog)
             {
                 self.crash(me);
             }

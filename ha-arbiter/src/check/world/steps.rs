@@ -1,52 +1,68 @@
-//! The steps of the state machines, and their requests to the engine.
+//! Runs single steps of the agent and the fence-peer handler, and delivers their requests to the
+//! engine.
 
 use super::*;
 
 impl<const N: usize> World<N> {
     pub(super) fn ask_engine(&mut self, request: Request) -> Answer {
         let mut request = request;
-        if is_rule_broken(Broken::AnyRevision)
+        if is_rule_broken(BrokenRule::RevisionNotCompared)
             && let Request::Acquire(swap)
             | Request::Release(swap)
             | Request::MarkOutdated(swap)
             | Request::MarkCurrent(swap) = &mut request
         {
-            swap.expect = self.arbiter.revision;
+            swap.expect = self.engine.revision;
         }
-        if let (Request::Renew(_), true) = (request, is_rule_broken(Broken::KeepAliveAlone)) {
+        if let (Request::Renew(_), true) = (
+            request,
+            is_rule_broken(BrokenRule::RenewalWithoutHolderCheck),
+        ) {
             return Answer::Renewed;
         }
-        request.put_to(&mut self.arbiter).0
+        request.put_to(&mut self.engine).0
     }
 
     pub(super) fn poll_agent(&mut self, bounds: &Bounds, me: Node, response_arrives: bool) {
-        let mut view = self.drbd_view(me);
-        let clean = view.clean;
+        let mut drbd_state = self.drbd_view(me);
+        let actual_clean_nodes = drbd_state.clean;
         let host = self.host_mut(me);
-        if let Some(before) = host.clean_nodes_before_record_read.take() {
-            view.clean = before;
+        if let Some(stale_clean_nodes) = host.clean_nodes_before_record_read.take() {
+            drbd_state.clean = stale_clean_nodes;
         }
-        let waits_since = host.agent.takeover_wait_started_at;
+        let previous_wait_started_at = host.agent.takeover_wait_started_at;
         host.agent.set_leaves_network(bounds.has_client_lease(me));
-        if bounds.allows_clean_shutdowns && host.serving {
-            let lost = host.agent.config.nodes.without(me).but(view.connected);
-            let is_wrong = is_rule_broken(Broken::LostIsOutdated);
-            host.agent
-                .set_outdated(if is_wrong { lost } else { host.outdated_peers });
+        if bounds.allows_clean_shutdowns && host.is_serving {
+            let disconnected_peers = host
+                .agent
+                .config
+                .nodes
+                .without(me)
+                .but(drbd_state.connected);
+            let counts_disconnected_as_outdated =
+                is_rule_broken(BrokenRule::LostPeerCountsAsOutdated);
+            host.agent.set_outdated(if counts_disconnected_as_outdated {
+                disconnected_peers
+            } else {
+                host.outdated_peers
+            });
         }
-        let mut action = host.agent.poll(NOW, &view);
-        if is_rule_broken(Broken::WaitNotBegunAgain) && waits_since > LONG_AGO {
-            host.agent.takeover_wait_started_at = waits_since;
+        let mut action = host.agent.poll(NOW, &drbd_state);
+        if is_rule_broken(BrokenRule::TakeoverWaitNotRestarted)
+            && previous_wait_started_at > LONG_AGO
+        {
+            host.agent.takeover_wait_started_at = previous_wait_started_at;
         }
         host.lost_connection_since_poll = false;
-        if is_rule_broken(Broken::LookedBeforeRead)
+        if is_rule_broken(BrokenRule::DrbdReadBeforeRecord)
             && !matches!(action, Action::Ask(_, Request::Observe))
         {
-            host.clean_nodes_at_last_poll = clean;
+            host.clean_nodes_at_last_poll = actual_clean_nodes;
         }
-        if is_rule_broken(Broken::ResumedForTheLostOnly) {
-            let lost = host.io_suspended_for_peers;
-            action = host.rewrite_outdate_request(action, |current| current.but(lost));
+        if is_rule_broken(BrokenRule::OnlyLostPeersOutdated) {
+            let lost_peers = host.io_suspended_for_peers;
+            action =
+                host.rewrite_outdate_request(action, |current_nodes| current_nodes.but(lost_peers));
         }
         if bounds.old_release_node_index == Some(me.place()) {
             action = host.convert_to_old_release_action(action);
@@ -65,16 +81,16 @@ impl<const N: usize> World<N> {
         match action {
             Action::Wait(_) => {}
             Action::LetGo(_) => self.step_down(me),
-            Action::ResumeIo if is_rule_broken(Broken::NeverResumed) => {}
+            Action::ResumeIo if is_rule_broken(BrokenRule::IoNeverResumed) => {}
             Action::Promote | Action::Serve | Action::ResumeIo => {
                 host.started_action = Some(action)
             }
             Action::Ask(ticket, request) => {
-                let mail = host.agent_message.take();
-                host.abandon_message(mail);
+                let message = host.agent_message.take();
+                host.abandon_message(message);
                 let is_delayed = match request {
                     Request::MarkCurrent(_) => true,
-                    Request::Renew(_) => is_rule_broken(Broken::CountedFromAnswer),
+                    Request::Renew(_) => is_rule_broken(BrokenRule::LeaseCountedFromResponse),
                     _ => false,
                 };
                 match request {
@@ -95,18 +111,18 @@ impl<const N: usize> World<N> {
                             engine_confirmed_renewal_at,
                             ..
                         } = self.host_mut(me);
-                        let is_seen = match answer {
-                            Answer::Renewed => !is_rule_broken(Broken::RenewalUnseen),
+                        let is_renewal_visible_to_peers = match answer {
+                            Answer::Renewed => !is_rule_broken(BrokenRule::RenewalInvisibleToPeers),
                             _ => matches!(answer, Answer::Acquired(..)),
                         };
-                        if is_seen {
+                        if is_renewal_visible_to_peers {
                             *engine_confirmed_renewal_at = NOW;
                         }
                         if response_arrives {
-                            let before = agent.peer_silence;
+                            let previous_peer_silence = agent.peer_silence;
                             agent.handle_response(NOW, ticket, answer);
-                            if is_rule_broken(Broken::SilenceNotReadAgain) {
-                                agent.peer_silence = before;
+                            if is_rule_broken(BrokenRule::PeerRenewalNotReadAgain) {
+                                agent.peer_silence = previous_peer_silence;
                             }
                         } else {
                             agent.pending_request = None;
@@ -118,7 +134,7 @@ impl<const N: usize> World<N> {
                         self.host_mut(me).agent.handle_response(NOW, ticket, answer);
                     }
                     Request::MarkOutdated(swap)
-                        if is_rule_broken(Broken::OwnDiskNotRecorded)
+                        if is_rule_broken(BrokenRule::OwnDiskFailureNotRecorded)
                             && !swap.record.current.contains(me) => {}
                     _ => host.agent_message = Some(Message::ToEngine(request)),
                 }
@@ -130,7 +146,7 @@ impl<const N: usize> World<N> {
     /// renewal later, which only lengthens the wait.
     pub(super) fn report_peer_last_renewal(&mut self, me: Node, peer: Node) {
         let silence = Silence::new(
-            self.arbiter.revision,
+            self.engine.revision,
             self.host(peer).engine_confirmed_renewal_at,
             CLIENT_LEASE,
         );
@@ -139,23 +155,23 @@ impl<const N: usize> World<N> {
 
     pub(super) fn step_down(&mut self, me: Node) {
         let host = self.host_mut(me);
-        (host.primary, host.serving) = (false, false);
+        (host.is_primary, host.is_serving) = (false, false);
         host.io_suspended_for_peers = Nodes::NONE;
         host.abort_handler_call();
     }
 
     pub(super) fn finish_action(&mut self, bounds: &Bounds, me: Node) {
-        let primary_in_reach = self
+        let is_primary_reachable = self
             .reachable_nodes(me)
             .iter()
-            .any(|node| self.host(node).primary);
+            .any(|node| self.host(node).is_primary);
         let host = self.host_mut(me);
-        let in_time = host.agent.until() > NOW;
+        let is_lease_valid = host.agent.until() > NOW;
         match host.started_action.take() {
             Some(Action::Promote)
-                if !primary_in_reach && host.disk == Disk::UpToDate && in_time => {}
+                if !is_primary_reachable && host.disk == Disk::UpToDate && is_lease_valid => {}
             Some(Action::Serve) => {
-                host.serving = host.primary && in_time;
+                host.is_serving = host.is_primary && is_lease_valid;
                 return;
             }
             Some(Action::ResumeIo) => {
@@ -164,20 +180,20 @@ impl<const N: usize> World<N> {
             }
             _ => return,
         }
-        host.serving = is_rule_broken(Broken::ServedUnconfirmed);
+        host.is_serving = is_rule_broken(BrokenRule::ServesWithoutConfirmingRecord);
         // DRBD calls the fence-peer handler for every disconnected peer that it does not know to be
         // outdated.
-        let others = host.agent.config.nodes.without(me);
-        let unknown = others.but(host.connected).but(host.outdated_peers);
+        let peers = host.agent.config.nodes.without(me);
+        let peers_to_fence = peers.but(host.connected_peers).but(host.outdated_peers);
         if !bounds.bounded_clocks {
-            host.primary = true;
-            host.io_suspended_for_peers = unknown;
+            host.is_primary = true;
+            host.io_suspended_for_peers = peers_to_fence;
             return;
         }
-        // The promotion succeeds only if the fence-peer handler records each peer in `unknown` as
-        // outdated.
-        for lost in unknown.iter() {
-            let Ok((helper, _)) = Helper::new(me, lost, true) else {
+        // The promotion succeeds only if the fence-peer handler records each peer in
+        // `peers_to_fence` as outdated.
+        for lost_peer in peers_to_fence.iter() {
+            let Ok((helper, _)) = Helper::new(me, lost_peer, true) else {
                 return;
             };
             let Step::Ask(request) =
@@ -191,14 +207,14 @@ impl<const N: usize> World<N> {
                 return;
             }
         }
-        self.host_mut(me).primary = true;
+        self.host_mut(me).is_primary = true;
     }
 
     /// Runs the fence-peer handler from `step` until it sends a swap or exits.
     pub(super) fn continue_fence_handler(
         &mut self,
         me: Node,
-        lost: Node,
+        lost_peer: Node,
         step: Result<(Helper, Step), ()>,
     ) {
         let Ok((helper, mut step)) = step else { return };
@@ -208,10 +224,10 @@ impl<const N: usize> World<N> {
             let answer = self.ask_engine(Request::Observe);
             step = helper.handle_response(&Request::Observe, answer);
         }
-        let same = |swap: &Swap| {
-            self.arbiter.record.map(|record| record.current) == Some(swap.record.current)
+        let keeps_current_nodes = |swap: &Swap| {
+            self.engine.record.map(|record| record.current) == Some(swap.record.current)
         };
-        if matches!(step, Step::Ask(Request::MarkOutdated(swap)) if is_rule_broken(Broken::SameSetNotWritten) && same(&swap))
+        if matches!(step, Step::Ask(Request::MarkOutdated(swap)) if is_rule_broken(BrokenRule::UnchangedRecordNotWritten) && keeps_current_nodes(&swap))
         {
             step = Step::Outdated;
         }
@@ -222,16 +238,16 @@ impl<const N: usize> World<N> {
                 let message = Message::ToEngine(request);
                 host.handler_call = Some(HandlerCall {
                     helper,
-                    lost_peer: lost,
+                    lost_peer,
                     message,
                     peer_reconnected,
                 });
             }
             Step::Outdated => {
                 host.handler_call = None;
-                host.io_suspended_for_peers = host.io_suspended_for_peers.without(lost);
-                if !host.connected.contains(lost) {
-                    host.outdated_peers = host.outdated_peers.with(lost);
+                host.io_suspended_for_peers = host.io_suspended_for_peers.without(lost_peer);
+                if !host.connected_peers.contains(lost_peer) {
+                    host.outdated_peers = host.outdated_peers.with(lost_peer);
                 }
             }
             Step::Unfenced(_) => host.handler_call = None,
@@ -243,7 +259,7 @@ impl<const N: usize> World<N> {
     pub(super) fn deliver_request(&mut self, me: Node, request: Request, response_arrives: bool) {
         let answer = self.ask_engine(request);
         let host = self.host_mut(me);
-        if is_rule_broken(Broken::CountedFromAnswer) && answer == Answer::Renewed {
+        if is_rule_broken(BrokenRule::LeaseCountedFromResponse) && answer == Answer::Renewed {
             host.agent_message = Some(Message::FromEngine(request, answer));
             return;
         }
@@ -252,11 +268,12 @@ impl<const N: usize> World<N> {
             host.abandon_message(Some(Message::FromEngine(request, answer)));
             return;
         }
-        let Some(asked) = host.agent.pending_request else {
+        let Some(pending_request) = host.agent.pending_request else {
             return;
         };
-        host.agent.handle_response(NOW, asked.ticket, answer);
-        if is_rule_broken(Broken::ResumedForTheLostOnly)
+        host.agent
+            .handle_response(NOW, pending_request.ticket, answer);
+        if is_rule_broken(BrokenRule::OnlyLostPeersOutdated)
             && matches!(request, Request::MarkOutdated(_))
         {
             host.agent.just_written_current_nodes =
@@ -264,19 +281,22 @@ impl<const N: usize> World<N> {
         }
     }
 
-    pub(super) fn deliver_abandoned_message(&mut self, me: Node, mail: Message) {
-        let back = match mail {
+    pub(super) fn deliver_abandoned_message(&mut self, me: Node, message: Message) {
+        let response = match message {
             Message::ToEngine(request) => {
                 Some(Message::FromEngine(request, self.ask_engine(request)))
             }
             Message::FromEngine(..) => None,
         };
         let host = self.host_mut(me);
-        host.abandoned_message = back.filter(|_| is_rule_broken(Broken::AnyTicket));
-        if let (Message::FromEngine(_, answer), Some(asked)) = (mail, host.agent.pending_request) {
-            let mail = host.agent_message.take();
-            host.abandon_message(mail);
-            host.agent.handle_response(NOW, asked.ticket, answer);
+        host.abandoned_message = response.filter(|_| is_rule_broken(BrokenRule::TicketNotCompared));
+        if let (Message::FromEngine(_, answer), Some(pending_request)) =
+            (message, host.agent.pending_request)
+        {
+            let awaited_message = host.agent_message.take();
+            host.abandon_message(awaited_message);
+            host.agent
+                .handle_response(NOW, pending_request.ticket, answer);
         }
     }
 }

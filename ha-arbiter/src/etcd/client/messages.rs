@@ -103,49 +103,49 @@ impl RequestOp {
 
 impl Txn {
     pub(super) fn read(prefix: &str, read: Read, preceding_operation: Option<&Operation>) -> Self {
-        let range = |from, count_only| RequestOp::Range {
+        let range_operation = |min_revision, count_only| RequestOp::Range {
             key: absolute_key(prefix, ""),
             // The range covers all keys below the prefix, because `0` is the byte after `/`.
             range_end: encode_base64(format!("{prefix}0")),
-            min_mod_revision: GatewayInt(from),
+            min_mod_revision: GatewayInt(min_revision),
             count_only,
         };
-        let mut success = Vec::from_iter(
+        let mut operations = Vec::from_iter(
             preceding_operation.map(|operation| RequestOp::from_operation(prefix, operation)),
         );
-        success.extend([
-            range(read.after_revision.saturating_add(1), false),
-            range(0, true),
+        operations.extend([
+            range_operation(read.after_revision.saturating_add(1), false),
+            range_operation(0, true),
         ]);
-        if read.barrier {
-            success.push(RequestOp::Delete {
+        if read.uses_write_barrier {
+            operations.push(RequestOp::Delete {
                 key: absolute_key(prefix, BARRIER_KEY),
             });
         }
         Txn {
             compare: Vec::new(),
-            success,
+            success: operations,
         }
     }
 
     pub(super) fn write(prefix: &str, changes: &[Change]) -> Self {
-        let nested = |change: &Change| {
-            let compare = change.guard.iter().map(|(key, revision)| Compare {
+        let nested_transaction = |change: &Change| {
+            let guards = change.guard.iter().map(|(key, revision)| Compare {
                 key: absolute_key(prefix, key),
                 target: "MOD",
                 result: "EQUAL",
                 mod_revision: GatewayInt(*revision),
             });
-            let success = (change.operations.iter())
+            let operations = (change.operations.iter())
                 .map(|operation| RequestOp::from_operation(prefix, operation));
             RequestOp::Txn(Txn {
-                compare: compare.collect(),
-                success: success.collect(),
+                compare: guards.collect(),
+                success: operations.collect(),
             })
         };
         Txn {
             compare: Vec::new(),
-            success: changes.iter().map(nested).collect(),
+            success: changes.iter().map(nested_transaction).collect(),
         }
     }
 }
@@ -197,16 +197,16 @@ impl TxnResponse {
             .responses
             .into_iter()
             .filter_map(|op| op.response_range);
-        let (changed, all) = (ranges.next()?, ranges.next()?);
-        let changed = changed.kvs.into_iter().map(|found| {
-            let key = STANDARD.decode(found.key).ok()?;
-            let value = STANDARD.decode(found.value).ok()?;
+        let (changed_range, count_range) = (ranges.next()?, ranges.next()?);
+        let changed_keys = changed_range.kvs.into_iter().map(|key_value| {
+            let key = STANDARD.decode(key_value.key).ok()?;
+            let value = STANDARD.decode(key_value.value).ok()?;
             // Decode lossily: a key or value that another program wrote may not be UTF-8, and must
             // not fail the read that all resources share.
             let entry = Entry {
                 value: String::from_utf8_lossy(&value).into(),
-                revision: found.mod_revision.0,
-                lease: (found.lease.0 != 0).then_some(LeaseId(found.lease.0 as i64)),
+                revision: key_value.mod_revision.0,
+                lease: (key_value.lease.0 != 0).then_some(LeaseId(key_value.lease.0 as i64)),
             };
             Some((
                 String::from_utf8_lossy(key.get(prefix.len() + 1..)?).into(),
@@ -215,19 +215,19 @@ impl TxnResponse {
         });
         Some(Response::Read(Listing {
             header,
-            changed: changed.collect::<Option<_>>()?,
-            count: all.count.0,
+            changed_keys: changed_keys.collect::<Option<_>>()?,
+            total_key_count: count_range.count.0,
         }))
     }
 
-    pub(super) fn into_write_response(self, changes: usize) -> Option<Response> {
+    pub(super) fn into_write_response(self, change_count: usize) -> Option<Response> {
         let header = self.header();
         let guards_held = self
             .responses
             .into_iter()
             .map(|op| Some(op.response_txn?.succeeded));
         let guards_held: Vec<bool> = guards_held.collect::<Option<_>>()?;
-        (guards_held.len() == changes).then_some(Response::Written(header, guards_held))
+        (guards_held.len() == change_count).then_some(Response::ChangesWritten(header, guards_held))
     }
 
     fn header(&self) -> Header {

@@ -10,11 +10,11 @@ use crate::agent::Config;
 #[must_use]
 pub struct SessionConfig {
     pub(super) prefix: Arc<str>,
-    pub(super) node: Arc<str>,
-    pub(super) machine: Option<String>,
-    pub(super) lease: Duration,
-    pub(super) renew: Duration,
-    pub(super) timeout: Duration,
+    pub(super) node_name: Arc<str>,
+    pub(super) machine_id: Option<String>,
+    pub(super) lease_length: Duration,
+    pub(super) renewal_interval: Duration,
+    pub(super) request_timeout: Duration,
 }
 
 impl SessionConfig {
@@ -22,17 +22,18 @@ impl SessionConfig {
     pub fn new(prefix: impl AsRef<str>, node: impl AsRef<str>, config: &Config) -> Self {
         SessionConfig {
             prefix: prefix.as_ref().trim_end_matches('/').into(),
-            node: node.as_ref().into(),
-            machine: None,
-            lease: config.lease,
-            renew: config.renew,
-            timeout: config.patience,
+            node_name: node.as_ref().into(),
+            machine_id: None,
+            lease_length: config.lease,
+            renewal_interval: config.renew,
+            request_timeout: config.patience,
         }
     }
 
-    /// As [`EtcdOptions::machine`](crate::etcd::EtcdOptions::machine).
+    /// Sets the unique id of this machine, as
+    /// [`EtcdOptions::machine`](crate::etcd::EtcdOptions::machine) does.
     pub fn machine(mut self, id: Option<String>) -> Self {
-        self.machine = id;
+        self.machine_id = id;
         self
     }
 }

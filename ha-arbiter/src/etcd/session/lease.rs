@@ -13,11 +13,12 @@ impl<T> Session<T> {
         }
         if self
             .lease_lane
-            .take_due_periodic_call(self.now, self.config.renew)
+            .take_due_periodic_call(self.now, self.config.renewal_interval)
         {
-            let command = self
-                .lease
-                .map_or(Command::Grant(self.config.lease), Command::KeepAlive);
+            let command = self.lease.map_or(
+                Command::GrantLease(self.config.lease_length),
+                Command::KeepAlive,
+            );
             return Some((LeaseCall::ForNode, command));
         }
         self.note_outbox
@@ -26,7 +27,7 @@ impl<T> Session<T> {
                 Lifetime::For(length)
                     if note.lease.is_none() && !self.lease_lane.last_call_failed =>
                 {
-                    Some((LeaseCall::ForNotes(length), Command::Grant(length)))
+                    Some((LeaseCall::ForNotes(length), Command::GrantLease(length)))
                 }
                 _ => None,
             })
@@ -38,23 +39,23 @@ impl<T> Session<T> {
             self.lease_refusal = error.filter(|e| e.kind() == ErrorKind::Full).cloned();
         }
         match (purpose, result) {
-            (LeaseCall::ForNode, Ok(Response::Granted(id, length))) => {
+            (LeaseCall::ForNode, Ok(Response::LeaseGranted(id, length))) => {
                 (self.lease, self.lease_may_have_expired) = (Some(id), false);
-                self.overlong_granted_lease = (length > self.config.lease).then_some(length);
-                self.write_lane.due_at = Duration::ZERO;
+                self.overlong_granted_lease = (length > self.config.lease_length).then_some(length);
+                self.write_lane.periodic_call_due_at = Duration::ZERO;
             }
-            (LeaseCall::ForNode, Ok(Response::KeptAlive)) => {
+            (LeaseCall::ForNode, Ok(Response::LeaseKeptAlive)) => {
                 self.lease_may_have_expired = false;
                 // If the next keep-alive is already due, skip it. Otherwise slow keep-alives would
                 // occupy the lease lane all the time, and no lease for a note could be requested.
                 self.lease_lane
-                    .take_due_periodic_call(self.now, self.config.renew);
+                    .take_due_periodic_call(self.now, self.config.renewal_interval);
             }
             (LeaseCall::ForNode, Ok(Response::NoSuchLease)) if self.lease.is_some() => {
                 self.lease = None;
-                self.lease_lane.due_at = Duration::ZERO;
+                self.lease_lane.periodic_call_due_at = Duration::ZERO;
             }
-            (LeaseCall::ForNotes(length), Ok(Response::Granted(id, _))) => {
+            (LeaseCall::ForNotes(length), Ok(Response::LeaseGranted(id, _))) => {
                 for note in self.note_outbox.values_mut() {
                     if note.lifetime == Lifetime::For(length) {
                         note.lease = Some(id);

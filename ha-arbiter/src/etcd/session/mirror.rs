@@ -23,20 +23,20 @@ pub(super) const ALIVE_PREFIX: &str = "@nodes/alive/";
 const MAX_INCREMENTAL_READS: u32 = 64;
 
 #[derive(Debug, Default)]
-pub(super) struct Mirror {
+pub(super) struct KeyMirror {
     keys: BTreeMap<Arc<str>, Entry>,
     header: Header,
     incremental_reads_left: u32,
     sign_of_life_read_at: BTreeMap<String, Duration>,
 }
 
-impl Mirror {
+impl KeyMirror {
     /// Counts a new read, and returns the revision after which it must list changes: zero for a
     /// full read.
     pub(super) fn begin_read(&mut self) -> u64 {
-        let left = self.incremental_reads_left.checked_sub(1);
-        self.incremental_reads_left = left.unwrap_or(MAX_INCREMENTAL_READS);
-        left.map_or(0, |_| self.header.revision)
+        let reads_left = self.incremental_reads_left.checked_sub(1);
+        self.incremental_reads_left = reads_left.unwrap_or(MAX_INCREMENTAL_READS);
+        reads_left.map_or(0, |_| self.header.revision)
     }
 
     /// Makes the next read a full one.
@@ -48,41 +48,43 @@ impl Mirror {
         header.cluster == self.header.cluster && header.revision < self.header.revision
     }
 
-    /// Applies a read, and calls `changed` for each key that differs. Changes nothing and returns
-    /// `false` if the read was incremental and a full read is needed.
-    pub(super) fn update(
+    /// Applies a read, and calls `on_changed_key` for each key that differs. Changes nothing and
+    /// returns `false` if the read was incremental and a full read is needed.
+    pub(super) fn apply_listing(
         &mut self,
         now: Duration,
         listing: Listing,
         is_full_read: bool,
-        mut changed: impl FnMut(&str),
+        mut on_changed_key: impl FnMut(&str),
     ) -> bool {
         if is_full_read {
             // etcd returns the keys in sorted order, so a binary search finds them.
             self.keys.retain(|key, _| {
-                let exists = listing
-                    .changed
-                    .binary_search_by(|(found, _)| found.cmp(key))
+                let key_still_exists = listing
+                    .changed_keys
+                    .binary_search_by(|(listed_key, _)| listed_key.cmp(key))
                     .is_ok();
-                if !exists {
-                    changed(key);
+                if !key_still_exists {
+                    on_changed_key(key);
                 }
-                exists
+                key_still_exists
             });
         } else {
-            let added = listing
-                .changed
+            let added_keys = listing
+                .changed_keys
                 .iter()
                 .filter(|(key, _)| !self.keys.contains_key(key));
-            let expected = (self.keys.len() + added.count()) as u64;
-            if listing.count != expected || listing.header.cluster != self.header.cluster {
+            let expected_key_count = (self.keys.len() + added_keys.count()) as u64;
+            if listing.total_key_count != expected_key_count
+                || listing.header.cluster != self.header.cluster
+            {
                 return false;
             }
         }
         self.header = listing.header;
-        for (key, entry) in listing.changed {
+        for (key, entry) in listing.changed_keys {
             if !is_full_read || self.keys.get(&key) != Some(&entry) {
-                changed(&key);
+                on_changed_key(&key);
                 self.record_sign_of_life(now, &key);
                 self.keys.insert(key, entry);
             }
@@ -99,9 +101,9 @@ impl Mirror {
         &self,
         resource: &str,
     ) -> impl Iterator<Item = (&Arc<str>, &Entry)> {
-        let (first, end) = (format!("{resource}/"), format!("{resource}0"));
+        let (range_start, range_end) = (format!("{resource}/"), format!("{resource}0"));
         self.keys
-            .range::<str, _>((Bound::Included(&*first), Bound::Excluded(&*end)))
+            .range::<str, _>((Bound::Included(&*range_start), Bound::Excluded(&*range_end)))
     }
 
     pub(super) fn last_heard_at(&self, node: &str) -> Option<Duration> {
@@ -114,8 +116,8 @@ impl Mirror {
         let Some(node) = key.strip_prefix(ALIVE_PREFIX).or_else(status_note_node) else {
             return;
         };
-        if let Some(heard) = self.sign_of_life_read_at.get_mut(node) {
-            *heard = now;
+        if let Some(read_at) = self.sign_of_life_read_at.get_mut(node) {
+            *read_at = now;
         } else {
             self.sign_of_life_read_at.insert(node.to_owned(), now);
         }

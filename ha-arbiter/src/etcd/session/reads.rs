@@ -24,18 +24,22 @@ impl<T> Session<T> {
         if self.read_lane.in_flight.is_some() {
             return None;
         }
-        let mut wanted = self
+        let mut is_read_needed = self
             .read_lane
-            .take_due_periodic_call(self.now, self.config.renew);
-        for pending in self.pending.iter_mut().filter(|pending| pending.is_read()) {
-            (pending.position_in_call, wanted) = (Some(0), true);
+            .take_due_periodic_call(self.now, self.config.renewal_interval);
+        for pending in self
+            .pending_tasks
+            .iter_mut()
+            .filter(|pending| pending.is_read())
+        {
+            (pending.position_in_call, is_read_needed) = (Some(0), true);
         }
-        if !wanted {
+        if !is_read_needed {
             return None;
         }
         // A stale read must not prolong a lease, so a read for a renewal goes through etcd's log.
         // Other reads may be stale, because a swap that is based on them fails its comparison.
-        let renews = (self.pending.iter())
+        let has_pending_renewal = (self.pending_tasks.iter())
             .any(|pending| matches!(pending.task, Task::Request(Request::Renew(_))));
         for resource in self.resources.values_mut() {
             resource.known_cluster_before_read = resource.known_cluster;
@@ -43,7 +47,7 @@ impl<T> Session<T> {
         }
         Some(Read {
             after_revision: self.mirror.begin_read(),
-            barrier: self.last_read_had_older_revision || renews,
+            uses_write_barrier: self.last_read_had_older_revision || has_pending_renewal,
         })
     }
 
@@ -64,7 +68,7 @@ impl<T> Session<T> {
             self.plan_upkeep_writes(revision);
         } else {
             self.mirror.require_full_read();
-            self.read_lane.due_at = Duration::ZERO;
+            self.read_lane.periodic_call_due_at = Duration::ZERO;
         }
     }
 
@@ -74,22 +78,27 @@ impl<T> Session<T> {
         // A read with an older revision than seen before is repeated through etcd's Raft log. Only
         // that shows whether etcd was restored from a backup or the read was merely stale, as is
         // possible before etcd 3.4.42, 3.5.28 and 3.6.9.
-        self.last_read_had_older_revision = !read.barrier
+        self.last_read_had_older_revision = !read.uses_write_barrier
             && (self.mirror.has_seen_newer_revision_than(header)
                 || self
                     .resources
                     .values()
                     .any(|resource| resource.has_seen_newer_revision_than(header)));
-        let mark_dirty = |key: &str| {
-            let name = key.split_once('/').map_or(key, |(name, _)| name);
-            if let Some(resource) = self.resources.get_mut(name) {
+        let mark_resource_changed = |key: &str| {
+            let resource_name = key
+                .split_once('/')
+                .map_or(key, |(resource_name, _)| resource_name);
+            if let Some(resource) = self.resources.get_mut(resource_name) {
                 resource.has_unparsed_changes = true;
             }
         };
         if self.last_read_had_older_revision
-            || !self
-                .mirror
-                .update(self.now, listing, read.after_revision == 0, mark_dirty)
+            || !self.mirror.apply_listing(
+                self.now,
+                listing,
+                read.after_revision == 0,
+                mark_resource_changed,
+            )
         {
             return false;
         }
@@ -98,42 +107,42 @@ impl<T> Session<T> {
             .values_mut()
             .filter(|resource| resource.was_read_since_added)
         {
-            resource.update(header, &self.mirror, &self.config);
+            resource.update_from_read(header, &self.mirror, &self.config);
         }
         true
     }
 
     fn answer_reads(&mut self) {
-        for mut pending in std::mem::take(&mut self.pending) {
+        for mut pending in std::mem::take(&mut self.pending_tasks) {
             let resource = &self.resources[&pending.resource];
             if !pending.is_read()
                 || pending.position_in_call.take().is_none()
                 || !resource.was_read_since_added
             {
-                self.pending.push(pending);
+                self.pending_tasks.push(pending);
                 continue;
             }
             let result = match (&pending.task, &resource.record) {
                 // An `Unfit` error, such as a restore from a backup, fails every task. Other errors
                 // do not, so that `forget` can delete a record that cannot be parsed.
                 (_, Err(error)) if error.kind() == ErrorKind::Unfit => Err(error.clone()),
-                (Task::ReadToForget, _) => match self.mirror.get(&resource.key(RECORD_KEY)) {
+                (Task::ReadRecordToForget, _) => match self.mirror.get(&resource.key(RECORD_KEY)) {
                     Some(record) => {
-                        pending.task = Task::Forget(record.clone());
-                        self.pending.push(pending);
+                        pending.task = Task::ForgetRecord(record.clone());
+                        self.pending_tasks.push(pending);
                         continue;
                     }
                     None => Ok(Answer::Seen(None)),
                 },
                 (Task::Request(Request::Renew(lease)), _) => {
-                    let lost =
+                    let lease_lost_error =
                         |why| Err(Error::new(ErrorKind::Lost, "etcd, the owner's lease", why));
                     match &resource.owner_entry {
                         Some(key) if key.revision == lease.0 && key.lease == self.lease => {
                             Ok(Answer::Renewed)
                         }
-                        Some(_) => lost("another process has taken it"),
-                        None => lost("it has expired"),
+                        Some(_) => lease_lost_error("another process has taken it"),
+                        None => lease_lost_error("it has expired"),
                     }
                 }
                 (_, record) => record.clone().map(Answer::Seen),
@@ -147,23 +156,27 @@ impl<T> Session<T> {
     /// and takes or releases the fence lock.
     fn plan_upkeep_writes(&mut self, revision: u64) {
         self.upkeep_changes.clear();
-        let is_ours = |entry: &Entry| entry.lease.is_some() && entry.lease == self.lease;
-        let delete =
-            |key, entry: &Entry| Change::at_revision(entry.revision, Operation::Delete(key));
-        let put_name = |key, lease| {
-            Change::at_revision(0, Operation::Put(key, Arc::clone(&self.config.node), lease))
+        let is_on_node_lease = |entry: &Entry| entry.lease.is_some() && entry.lease == self.lease;
+        let delete_if_unchanged = |key, entry: &Entry| {
+            Change::guarded_by_revision(entry.revision, Operation::Delete(key))
+        };
+        let put_node_name_if_absent = |key, lease| {
+            Change::guarded_by_revision(
+                0,
+                Operation::Put(key, Arc::clone(&self.config.node_name), lease),
+            )
         };
         for resource in self.resources.values() {
             if let Some(owner) = &resource.owner_entry
-                && is_ours(owner)
+                && is_on_node_lease(owner)
                 && self.now >= resource.owner_key_expires_at
             {
                 self.upkeep_changes
-                    .push(delete(resource.key(OWNER_KEY), owner));
+                    .push(delete_if_unchanged(resource.key(OWNER_KEY), owner));
             }
             if resource.is_etcd_restored_from_backup() && !resource.is_restore_marker_written {
                 self.upkeep_changes
-                    .push(put_name(resource.key(RESTORED_KEY), None));
+                    .push(put_node_name_if_absent(resource.key(RESTORED_KEY), None));
             }
             if !resource.was_read_successfully() || revision < self.notes_written_revision {
                 continue;
@@ -172,38 +185,40 @@ impl<T> Session<T> {
                 if !self
                     .mirror
                     .get(key)
-                    .is_some_and(|note| is_ours(note) && note.value == *text)
+                    .is_some_and(|note| is_on_node_lease(note) && note.value == *text)
                 {
                     let note = OutgoingNote::new(Some(Arc::clone(text)), Lifetime::Node);
                     self.note_outbox.entry(Arc::clone(key)).or_insert(note);
                 }
             }
         }
-        // Reset the revision of the last write of notes. Only this read can have been sent before
-        // that write ended, so every later read shows the notes.
+        // Forget the revision at which notes were last written. Only the read that is being
+        // processed can have been sent before that write ended, so every later read shows those
+        // notes.
         self.notes_written_revision = 0;
         for (key, entry) in self
             .removed_resources
             .iter()
             .flat_map(|name| self.mirror.keys_of_resource(name))
         {
-            if is_ours(entry) {
-                self.upkeep_changes.push(delete(Arc::clone(key), entry));
+            if is_on_node_lease(entry) {
+                self.upkeep_changes
+                    .push(delete_if_unchanged(Arc::clone(key), entry));
             }
         }
         match self.mirror.get(FENCE_LOCK_KEY) {
             None if self.wants_fence_lock && self.lease.is_some() => {
                 self.upkeep_changes
-                    .push(put_name(FENCE_LOCK_KEY.into(), self.lease));
+                    .push(put_node_name_if_absent(FENCE_LOCK_KEY.into(), self.lease));
             }
             Some(lock)
-                if is_ours(lock)
+                if is_on_node_lease(lock)
                     && (!self.wants_fence_lock
                         || lock.revision == self.released_fence_lock_revision) =>
             {
                 self.released_fence_lock_revision = lock.revision;
                 self.upkeep_changes
-                    .push(delete(FENCE_LOCK_KEY.into(), lock));
+                    .push(delete_if_unchanged(FENCE_LOCK_KEY.into(), lock));
             }
             _ => {}
         }

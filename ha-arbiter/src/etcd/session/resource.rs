@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::config::SessionConfig;
-use super::mirror::Mirror;
+use super::mirror::KeyMirror;
 use crate::error::Result;
 use crate::etcd::call::{Entry, Header};
 use crate::etcd::wire::parse_record;
@@ -37,14 +37,15 @@ pub(super) struct Resource {
     pub(super) known_cluster_before_read: Option<Known>,
     /// A read was sent since the resource was added.
     pub(super) was_read_since_added: bool,
-    /// Whether the owner's key exists, by the last read or write.
+    /// Whether the owner's key exists, according to the last read or write.
     pub(super) owner_key_exists: bool,
     /// The time from which the session deletes the owner's key. Each acquisition or renewal that is
     /// requested moves it on by one lease.
     pub(super) owner_key_expires_at: Duration,
     /// The notes to keep on the node's lease, by key.
     pub(super) notes_on_node_lease: BTreeMap<Arc<str>, Arc<str>>,
-    /// A key has changed since the fields below were derived from the mirror.
+    /// One of the resource's keys has changed in the mirror since the record, the owner's key and
+    /// the notes were parsed.
     pub(super) has_unparsed_changes: bool,
     pub(super) record: Result<Option<VersionedRecord>>,
     /// The revision of the record, or of the note `FORGOTTEN` if the record was forgotten.
@@ -61,17 +62,17 @@ impl Resource {
         name: &str,
         members: Members,
         known: Option<Known>,
-        before: Option<Self>,
+        previous_state: Option<Self>,
     ) -> Self {
-        match before {
-            Some(before) => Resource {
+        match previous_state {
+            Some(previous_state) => Resource {
                 members,
                 known_cluster: known,
                 known_cluster_before_read: None,
                 was_read_since_added: false,
                 has_unparsed_changes: true,
                 is_restore_marker_written: false,
-                ..before
+                ..previous_state
             },
             None => Resource {
                 name: name.into(),
@@ -115,20 +116,28 @@ impl Resource {
     }
 
     /// Updates the resource from a read that is known not to be stale.
-    pub(super) fn update(&mut self, header: Header, mirror: &Mirror, config: &SessionConfig) {
-        let is_foreign = self
+    pub(super) fn update_from_read(
+        &mut self,
+        header: Header,
+        mirror: &KeyMirror,
+        config: &SessionConfig,
+    ) {
+        let is_other_cluster = self
             .known_cluster
             .is_some_and(|known| known.cluster != header.cluster);
-        if !is_foreign && std::mem::take(&mut self.has_unparsed_changes) {
+        if !is_other_cluster && std::mem::take(&mut self.has_unparsed_changes) {
             self.record = self.parse_keys(mirror, config);
         }
-        let record = self.record_revision;
-        let newest = self
+        let record_revision = self.record_revision;
+        let newest_known_record_revision = self
             .known_cluster_before_read
             .map_or(0, |known| known.record);
-        let restored = self.has_seen_newer_revision_than(header)
-            || record.is_some_and(|record| record < newest);
-        if let Err(error) = self.merge_known_cluster(header, record.unwrap_or(0), restored) {
+        let is_restored = self.has_seen_newer_revision_than(header)
+            || record_revision
+                .is_some_and(|record_revision| record_revision < newest_known_record_revision);
+        if let Err(error) =
+            self.merge_known_cluster(header, record_revision.unwrap_or(0), is_restored)
+        {
             (self.record, self.has_unparsed_changes) = (Err(error), true);
         }
     }
@@ -138,23 +147,29 @@ impl Resource {
     pub(super) fn merge_known_cluster(
         &mut self,
         header: Header,
-        record: u64,
+        record_revision: u64,
         restored: bool,
     ) -> Result<()> {
         let Header { cluster, revision } = header;
-        let found = Known {
+        let reported_cluster = Known {
             cluster,
             revision,
-            record,
+            record: record_revision,
             restored,
         };
-        let known = *self
-            .known_cluster
-            .insert(self.known_cluster.unwrap_or(found).and(found));
-        if known.cluster != cluster {
-            return Err(http::other_cluster_error("etcd", cluster, known.cluster));
+        let known_cluster = *self.known_cluster.insert(
+            self.known_cluster
+                .unwrap_or(reported_cluster)
+                .and(reported_cluster),
+        );
+        if known_cluster.cluster != cluster {
+            return Err(http::other_cluster_error(
+                "etcd",
+                cluster,
+                known_cluster.cluster,
+            ));
         }
-        if known.restored {
+        if known_cluster.restored {
             Err(http::restored_error())
         } else {
             Ok(())
@@ -163,19 +178,19 @@ impl Resource {
 
     fn parse_keys(
         &mut self,
-        mirror: &Mirror,
+        mirror: &KeyMirror,
         config: &SessionConfig,
     ) -> Result<Option<VersionedRecord>> {
         (self.owner_entry, self.record_revision) = (None, None);
         let (mut record, mut notes) = (None, BTreeMap::new());
-        let mut verdict = Ok(());
+        let mut validation_result = Ok(());
         for (key, entry) in mirror.keys_of_resource(&self.name) {
             match &key[self.name.len() + 1..] {
                 RECORD_KEY => record = Some(entry),
                 OWNER_KEY => self.owner_entry = Some(entry.clone()),
                 RESTORED_KEY => {
                     self.is_restore_marker_written = true;
-                    verdict = Err(http::restored_error());
+                    validation_result = Err(http::restored_error());
                 }
                 other => notes.extend(other.strip_prefix(NOTES_PREFIX).map(|name| {
                     let note = Note {
@@ -185,18 +200,20 @@ impl Resource {
                     (name.to_owned(), note)
                 })),
             }
-            let machine = config.machine.as_deref();
-            verdict = verdict.and(suitability::reject_duplicate_node_name(
+            let machine_id = config.machine_id.as_deref();
+            validation_result = validation_result.and(suitability::reject_duplicate_node_name(
                 &entry.value,
                 &self.name,
-                &config.node,
-                machine,
+                &config.node_name,
+                machine_id,
             ));
         }
         self.owner_key_exists = self.owner_entry.is_some();
-        verdict?;
-        let forgotten = notes.get(FORGOTTEN).map(|note| note.revision);
-        self.record_revision = record.map(|record| record.revision).or(forgotten);
+        validation_result?;
+        let forgotten_note_revision = notes.get(FORGOTTEN).map(|note| note.revision);
+        self.record_revision = record
+            .map(|record| record.revision)
+            .or(forgotten_note_revision);
         if self.notes_version == 0 || notes != self.notes {
             self.notes = notes;
             self.notes_version += 1;

@@ -24,7 +24,8 @@ use crate::etcd::{
 };
 use crate::record::{Lease, Swap};
 
-/// The limit keeps a transaction well below etcd's default `--max-txn-ops` of 128.
+/// The maximum number of changes in one write transaction. The limit keeps a transaction well below
+/// etcd's default `--max-txn-ops` of 128.
 const MAX_CHANGES_PER_BATCH: usize = 32;
 
 /// The changes of one write transaction, no two of which write the same key.
@@ -53,15 +54,20 @@ impl<T> Session<T> {
         }
         let lease = self.lease.filter(|_| !self.lease_may_have_expired);
         let mut batch = Batch::default();
-        let is_due = self
+        let is_sign_of_life_due = self
             .write_lane
-            .take_due_periodic_call(self.now, self.config.renew);
-        if let Some(lease) = lease.filter(|_| is_due || self.renewals_write_alive_key) {
+            .take_due_periodic_call(self.now, self.config.renewal_interval);
+        if let Some(lease) = lease.filter(|_| is_sign_of_life_due || self.renewals_write_alive_key)
+        {
             batch.add(Change::unguarded(self.put_alive_key_operation(lease)));
         }
         // So far the batch holds at most the write of this node's alive key. Unless that write is
         // due, the batch is sent only if other changes join it.
-        let skippable_changes = if is_due { 0 } else { batch.0.len() };
+        let skippable_changes = if is_sign_of_life_due {
+            0
+        } else {
+            batch.0.len()
+        };
         self.add_requests(&mut batch, lease);
         if !self.write_lane.last_call_failed {
             self.needs_read_after_write |= !self.upkeep_changes.is_empty();
@@ -73,10 +79,10 @@ impl<T> Session<T> {
     }
 
     fn add_requests(&mut self, batch: &mut Batch, lease: Option<LeaseId>) {
-        if self.pending.iter().all(PendingTask::is_read) {
+        if self.pending_tasks.iter().all(PendingTask::is_read) {
             return;
         }
-        for mut pending in std::mem::take(&mut self.pending) {
+        for mut pending in std::mem::take(&mut self.pending_tasks) {
             if !pending.is_read() && !batch.is_full() {
                 let resource = &self.resources[&pending.resource];
                 match build_etcd_write(&pending.task, resource, lease, &self.config) {
@@ -89,7 +95,7 @@ impl<T> Session<T> {
                     }
                 }
             }
-            self.pending.push(pending);
+            self.pending_tasks.push(pending);
         }
     }
 
@@ -111,7 +117,7 @@ impl<T> Session<T> {
     }
 
     pub(super) fn handle_write_response(&mut self, result: Result<Response>) {
-        if let Ok(Response::Written(header, guards_held)) = result {
+        if let Ok(Response::ChangesWritten(header, guards_held)) = result {
             self.answer_writes(header, &guards_held);
             return;
         }
@@ -123,8 +129,12 @@ impl<T> Session<T> {
             // etcd wrote nothing, because a lease had expired. Check the node's lease at once, and
             // leave the requests pending so that they are sent again.
             self.lease_may_have_expired = true;
-            self.lease_lane.due_at = Duration::ZERO;
-            for pending in self.pending.iter_mut().filter(|pending| !pending.is_read()) {
+            self.lease_lane.periodic_call_due_at = Duration::ZERO;
+            for pending in self
+                .pending_tasks
+                .iter_mut()
+                .filter(|pending| !pending.is_read())
+            {
                 pending.position_in_call = None;
             }
         } else {
@@ -139,14 +149,14 @@ impl<T> Session<T> {
             self.note_outbox.retain(|_, note| !note.is_in_flight);
             self.notes_written_revision = header.revision;
         }
-        let conflict = guards_held.contains(&false);
-        if conflict {
+        let has_conflict = guards_held.contains(&false);
+        if has_conflict {
             self.mirror.require_full_read();
         }
-        if std::mem::take(&mut self.needs_read_after_write) && !conflict {
-            self.read_lane.due_at = Duration::ZERO;
+        if std::mem::take(&mut self.needs_read_after_write) && !has_conflict {
+            self.read_lane.periodic_call_due_at = Duration::ZERO;
         }
-        for pending in self.pending.extract_if(.., |pending| {
+        for pending in self.pending_tasks.extract_if(.., |pending| {
             !pending.is_read() && pending.position_in_call.is_some()
         }) {
             let guard_held = pending
@@ -180,61 +190,73 @@ fn build_etcd_write(
     if resource.is_etcd_restored_from_backup() {
         return Err(http::restored_error());
     }
-    let forgotten = [NOTES_PREFIX, FORGOTTEN].concat();
-    let delete = |name: &str| Operation::Delete(resource.key(name));
+    let forgotten_note_key = [NOTES_PREFIX, FORGOTTEN].concat();
+    let delete_operation = |name: &str| Operation::Delete(resource.key(name));
     let put_record = |swap: &Swap| {
         encode_record(&swap.record, &resource.members, &resource.name)
             .map(|value| Operation::Put(resource.key(RECORD_KEY), value.into(), None))
     };
-    let (expected, operations) = match task {
+    let (expected_revision, operations) = match task {
         Task::Request(Request::Acquire(swap)) if lease.is_some() => {
             let owner = OwnerValue {
                 epoch: swap.record.epoch,
-                machine: config.machine.as_deref(),
-                node: &config.node,
+                machine: config.machine_id.as_deref(),
+                node: &config.node_name,
             };
             let put_owner = Operation::Put(resource.key(OWNER_KEY), owner.to_json().into(), lease);
             (
                 Some(swap.expect.0),
-                vec![put_record(swap)?, put_owner, delete(&forgotten)],
+                vec![
+                    put_record(swap)?,
+                    put_owner,
+                    delete_operation(&forgotten_note_key),
+                ],
             )
         }
         Task::Request(Request::Release(swap)) => (
             Some(swap.expect.0),
-            vec![put_record(swap)?, delete(OWNER_KEY)],
+            vec![put_record(swap)?, delete_operation(OWNER_KEY)],
         ),
         Task::Request(Request::MarkOutdated(swap) | Request::MarkCurrent(swap)) => {
             (Some(swap.expect.0), vec![put_record(swap)?])
         }
-        Task::Forget(record) => {
-            let keep = Operation::Put(resource.key(&forgotten), Arc::clone(&record.value), None);
+        Task::ForgetRecord(record) => {
+            let put_forgotten_note = Operation::Put(
+                resource.key(&forgotten_note_key),
+                Arc::clone(&record.value),
+                None,
+            );
             (
                 Some(record.revision),
-                vec![keep, delete(RECORD_KEY), delete(OWNER_KEY)],
+                vec![
+                    put_forgotten_note,
+                    delete_operation(RECORD_KEY),
+                    delete_operation(OWNER_KEY),
+                ],
             )
         }
-        Task::Discard => (
+        Task::DiscardRecord => (
             None,
-            [RECORD_KEY, OWNER_KEY, RESTORED_KEY, &forgotten]
-                .map(delete)
+            [RECORD_KEY, OWNER_KEY, RESTORED_KEY, &forgotten_note_key]
+                .map(delete_operation)
                 .into(),
         ),
-        Task::Request(_) | Task::ReadToForget => return Ok(None),
+        Task::Request(_) | Task::ReadRecordToForget => return Ok(None),
     };
-    let guard = expected.map(|revision| (resource.key(RECORD_KEY), revision));
+    let guard = expected_revision.map(|revision| (resource.key(RECORD_KEY), revision));
     Ok(Some(Change { guard, operations }))
 }
 
-/// The answer to a task whose change was made.
+/// Returns the answer to a task whose change etcd has made, and updates `resource` with the result.
 fn answer_for_task(task: &Task, resource: &mut Resource, header: Header) -> Result<Answer> {
-    let written = |swap: &Swap, held| versioned_record(swap.record, header.revision, held);
+    let written_record = |swap: &Swap, held| versioned_record(swap.record, header.revision, held);
     let answer = match task {
         Task::Request(Request::Acquire(swap)) => {
-            Answer::Acquired(written(swap, true), Lease(header.revision))
+            Answer::Acquired(written_record(swap, true), Lease(header.revision))
         }
-        Task::Request(Request::Release(swap)) => Answer::Seen(Some(written(swap, false))),
+        Task::Request(Request::Release(swap)) => Answer::Seen(Some(written_record(swap, false))),
         Task::Request(Request::MarkOutdated(swap) | Request::MarkCurrent(swap)) => {
-            Answer::Seen(Some(written(swap, resource.owner_key_exists)))
+            Answer::Seen(Some(written_record(swap, resource.owner_key_exists)))
         }
         _ => {
             return resource
@@ -242,8 +264,8 @@ fn answer_for_task(task: &Task, resource: &mut Resource, header: Header) -> Resu
                 .map(|()| Answer::Seen(None));
         }
     };
-    if let Answer::Acquired(seen, _) | Answer::Seen(Some(seen)) = answer {
-        resource.owner_key_exists = seen.held;
+    if let Answer::Acquired(new_record, _) | Answer::Seen(Some(new_record)) = answer {
+        resource.owner_key_exists = new_record.held;
     }
     resource.merge_known_cluster(header, header.revision, false)?;
     Ok(answer)
