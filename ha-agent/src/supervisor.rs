@@ -44,11 +44,12 @@ const NOTE_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Supervisor {
     node: NodeState,
     stores: BTreeMap<Name, Store>,
-    reader: DrbdReader,
+    drbd_reader: DrbdReader,
     mode_change: Option<ModeChange>,
     /// When a stopping agent exits even if its last notes have not reached etcd.
     note_flush_deadline: Option<Duration>,
-    stopped: bool,
+    /// The agent was asked to stop and has nothing left to wait for, so the process may exit.
+    has_stopped: bool,
 }
 
 impl Supervisor {
@@ -56,10 +57,10 @@ impl Supervisor {
         Supervisor {
             node: NodeState::new(node),
             stores: BTreeMap::new(),
-            reader: DrbdReader::default(),
+            drbd_reader: DrbdReader::default(),
             mode_change: None,
             note_flush_deadline: None,
-            stopped: false,
+            has_stopped: false,
         }
     }
 
@@ -68,7 +69,7 @@ impl Supervisor {
     pub(crate) fn configure(&mut self, host: &mut dyn Host, setup: StoreSetup) -> bool {
         let cx = &mut Context::new(host, &mut self.node);
         let name = Name::from(setup.resource.name.as_str());
-        let applied = match self.stores.get_mut(&name) {
+        let setup_is_applied = match self.stores.get_mut(&name) {
             Some(store) => store.apply_changed_setup(cx, &setup),
             None => {
                 let store = Store::new(cx, &setup, self.stores.len());
@@ -77,7 +78,7 @@ impl Supervisor {
             }
         };
         self.select_probed_networks();
-        applied
+        setup_is_applied
     }
 
     /// Stops managing a store. Returns `false`, and keeps the store, if an operation is running or
@@ -97,16 +98,16 @@ impl Supervisor {
     }
 
     fn select_probed_networks(&mut self) {
-        let used = self
+        let used_networks = self
             .stores
             .values()
             .flat_map(|store| &store.service.networks);
-        self.node.networks.set_probed_networks(used);
+        self.node.networks.set_probed_networks(used_networks);
     }
 
     /// Whether the process may exit, after [`Input::Stop`].
     pub(crate) fn has_stopped(&self) -> bool {
-        self.stopped
+        self.has_stopped
     }
 
     /// Applies one input. Call [`Supervisor::step`] after each batch of inputs.
@@ -114,23 +115,28 @@ impl Supervisor {
         let now = host.now();
         match input {
             Input::Finished(id, result) => {
-                if let Some(job) = self.node.jobs.finish(id) {
+                if let Some(job) = self.node.jobs.remove_finished(id) {
                     self.job_ended(host, job, result);
                 }
             }
-            Input::Progress(id, step) => {
-                let job = self.node.jobs.extend_deadline(id, now.saturating_add(step));
+            Input::Progress(id, step_timeout) => {
+                let job = self
+                    .node
+                    .jobs
+                    .extend_deadline(id, now.saturating_add(step_timeout));
                 if let Some(Job::Store(name, StoreJob::Operate(..))) = job {
                     self.node.start_slots.extend_deadline(now, name);
                 }
             }
             Input::Etcd(session, reply) => {
-                if let Some(session) = self.node.sessions.get_mut(&session) {
+                if let Some(session) = self.node.etcd_sessions.get_mut(&session) {
                     session.handle_reply(now, reply);
                 }
                 self.deliver_etcd_events(host);
             }
-            Input::EtcdCapacity(session, warning) => self.node.set_etcd_capacity(session, warning),
+            Input::EtcdCapacity(session, warning) => {
+                self.node.set_etcd_capacity_warning(session, warning)
+            }
             Input::DrbdChanged(name) => {
                 self.with_store(&name, |s| s.service.schedule.request_reading())
             }
@@ -177,20 +183,20 @@ impl Supervisor {
             self.with_store(&name, |store| store.service.schedule.wake());
         }
         let cx = &mut Context::new(host, &mut self.node);
-        let mut next = self.reader.step_stores(cx, &mut self.stores);
+        let mut next_step_at = self.drbd_reader.step_stores(cx, &mut self.stores);
         self.mode_change.take_if(|change| change.advance(cx));
         cx.start_node_jobs();
         if self.deliver_etcd_events(host) {
-            next = now;
+            next_step_at = now;
         }
         self.check_if_agent_may_exit(now);
-        let sessions = self
+        let session_poll_times = self
             .node
-            .sessions
+            .etcd_sessions
             .values()
             .map(|session| session.next_poll());
-        sessions.fold(
-            next.min(next_multiple(now, MAX_READING_INTERVAL)),
+        session_poll_times.fold(
+            next_step_at.min(next_multiple(now, MAX_READING_INTERVAL)),
             Duration::min,
         )
     }
@@ -204,7 +210,9 @@ impl Supervisor {
     fn job_ended(&mut self, host: &mut dyn Host, job: Job, result: JobResult) {
         let cx = &mut Context::new(host, &mut self.node);
         match job {
-            Job::Read { .. } => self.reader.read_job_ended(cx, &mut self.stores, result),
+            Job::Read { .. } => self
+                .drbd_reader
+                .read_job_ended(cx, &mut self.stores, result),
             Job::ProbeNetwork(network) => {
                 if cx.node.networks.probe_ended(cx.now, &network, result) {
                     self.stores
@@ -213,13 +221,16 @@ impl Supervisor {
                 }
             }
             Job::Power { node, action, .. } => {
-                let connected = cx.node.connected_peers.contains(&node);
-                let waiting = cx
-                    .node
-                    .fencing
-                    .power_job_ended(cx.now, &node, action, connected, &result);
+                let node_is_connected = cx.node.connected_peers.contains(&node);
+                let waiting_stores = cx.node.fencing.power_job_ended(
+                    cx.now,
+                    &node,
+                    action,
+                    node_is_connected,
+                    &result,
+                );
                 let is_confirmed_off = matches!(result, Ok(Output::Fenced(_)));
-                for (name, revision) in waiting.into_iter().filter(|_| is_confirmed_off) {
+                for (name, revision) in waiting_stores.into_iter().filter(|_| is_confirmed_off) {
                     self.with_store(&name, |store| store.peer_fenced(&node, revision));
                 }
                 if action == PowerAction::On && result.is_ok() {
@@ -227,11 +238,11 @@ impl Supervisor {
                         store
                             .service
                             .flap_guard
-                            .switched_on(&node, host.wall_clock());
+                            .note_node_switched_on(&node, host.wall_clock());
                     }
                 }
-                // Wake every store: one that noticed the peer's failure while this fence job ran
-                // can use the job's confirmation that the peer is off.
+                // Wake every store, because a store that noticed the peer's failure while this
+                // fence job ran can use the job's confirmation that the peer is off.
                 for store in self.stores.values_mut().filter(|_| is_confirmed_off) {
                     store.service.schedule.wake();
                 }
@@ -248,9 +259,14 @@ impl Supervisor {
     /// event.
     fn deliver_etcd_events(&mut self, host: &mut dyn Host) -> bool {
         let cx = &mut Context::new(host, &mut self.node);
-        let mut delivered_any = false;
-        while let Some(event) = cx.node.sessions.values_mut().find_map(|s| s.next_event()) {
-            delivered_any = true;
+        let mut delivered_an_event = false;
+        while let Some(event) = cx
+            .node
+            .etcd_sessions
+            .values_mut()
+            .find_map(|s| s.next_event())
+        {
+            delivered_an_event = true;
             if let Some(change) = &mut self.mode_change {
                 change.handle_etcd_event(&event);
             }
@@ -258,7 +274,7 @@ impl Supervisor {
                 store.handle_etcd_event(cx, event);
             }
         }
-        delivered_any
+        delivered_an_event
     }
 
     fn handle_request(
@@ -268,7 +284,7 @@ impl Supervisor {
         request: AgentRequest,
     ) -> Result<(), String> {
         let cx = &mut Context::new(host, &mut self.node);
-        let disarmed = match &request {
+        let disarm_request = match &request {
             AgentRequest::FencePeer { resource, .. }
             | AgentRequest::Switch { resource, .. }
             | AgentRequest::Takeover { resource, .. }
@@ -287,27 +303,32 @@ impl Supervisor {
         }
         let stores = self.stores.iter();
         let stores = stores.filter_map(|(name, store)| Some((name.clone(), store.etcd_session()?)));
-        self.mode_change = Some(ModeChange::begin(cx, client, disarmed.as_ref(), stores));
+        self.mode_change = Some(ModeChange::begin(
+            cx,
+            client,
+            disarm_request.as_ref(),
+            stores,
+        ));
         Ok(())
     }
 
     fn check_if_agent_may_exit(&mut self, now: Duration) {
         if self.node.stop_reason.is_none()
-            || self.stopped
+            || self.has_stopped
             || !self.stores.values().all(Store::may_exit)
         {
             return;
         }
-        self.stopped = now
+        self.has_stopped = now
             >= *self
                 .note_flush_deadline
                 .get_or_insert(now + NOTE_FLUSH_TIMEOUT)
             || self
                 .node
-                .sessions
+                .etcd_sessions
                 .values()
                 .all(|session| session.is_flushed());
-        if self.stopped {
+        if self.has_stopped {
             self.stores.values().for_each(Store::log_exit);
         }
     }

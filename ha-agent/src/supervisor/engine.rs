@@ -27,8 +27,8 @@ pub(super) trait Engine {
     /// Keeps an active store running, or steps down, while DRBD cannot be read.
     fn reconcile_without_reading(&mut self, service: &mut Service, cx: &mut Context<'_>);
 
-    /// Is called instead of [`Engine::reconcile`] while the DRBD resource is not configured in the
-    /// kernel.
+    /// The store calls this method instead of [`Engine::reconcile`] while the DRBD resource is not
+    /// configured in the kernel.
     fn reconcile_while_drbd_down(&mut self, service: &mut Service, cx: &mut Context<'_>);
 
     /// Runs at the end of each step, to update the deadlines and the status and to inform the
@@ -39,7 +39,7 @@ pub(super) trait Engine {
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
-        ended: EndedOperation,
+        ended_operation: EndedOperation,
     );
 
     fn job_ended(
@@ -71,7 +71,8 @@ pub(super) trait Engine {
         cause: CauseKind,
     ) -> Option<String>;
 
-    /// Begins a switchover. If it fails, the engine calls [`Service::switchover_failed`].
+    /// Begins a switchover to the peer `to`. If the switchover fails, the engine calls
+    /// [`Service::switchover_failed`].
     fn switch_over(&mut self, service: &mut Service, cx: &mut Context<'_>, to: &str, cause: Cause);
 
     /// Prepares to leave the store to the peer `to`, while the caller stops the store by force.
@@ -84,7 +85,8 @@ pub(super) trait Engine {
     /// `true`.
     fn drain(&mut self, service: &mut Service, cx: &mut Context<'_>, reason: StopReason) -> bool;
 
-    /// Applies changed settings. Returns `false` if they need a restart of the agent.
+    /// Applies the engine's changed settings. Returns `false` if the change needs a restart of the
+    /// agent.
     fn apply_changed_setup(&mut self, setup: &EngineSetup) -> bool;
 
     /// Whether the next reading must include the store's ledger, mount and lock.
@@ -113,45 +115,48 @@ pub(super) trait Engine {
         None
     }
 
-    /// Chooses the target of a move: `to`, or the most preferred peer that can take over.
+    /// Chooses the target of a move: `requested_target`, or the most preferred peer that can take
+    /// over.
     fn choose_target(
         &self,
         service: &Service,
-        to: Option<&str>,
+        requested_target: Option<&str>,
         cause: CauseKind,
     ) -> Result<String, String> {
-        if let Some(to) = to.filter(|to| !service.peers.iter().any(|peer| peer == to)) {
+        if let Some(requested_target) =
+            requested_target.filter(|target| !service.peers.iter().any(|peer| peer == target))
+        {
             return Err(format!(
-                "{to} is not a peer with a replica of {}",
+                "{requested_target} is not a peer with a replica of {}",
                 service.name
             ));
         }
-        let mut reasons = Vec::new();
+        let mut objections = Vec::new();
         for peer in service
             .peers
             .iter()
-            .filter(|peer| to.is_none_or(|to| to == *peer))
+            .filter(|peer| requested_target.is_none_or(|target| target == *peer))
         {
-            let behind = || {
+            let outdated_replica_objection = || {
                 (!service.status.current.contains(peer))
                     .then(|| "its replica is not up to date".to_owned())
             };
-            let stalls = || {
+            let stalled_writes_objection = || {
                 service
                     .stalling_peer
                     .as_ref()
-                    .is_some_and(|(stalling, _)| stalling == peer)
+                    .is_some_and(|(stalling_peer, _)| stalling_peer == peer)
                     .then(|| "it does not acknowledge writes".to_owned())
             };
             match self
                 .objection_to_target(service, peer, cause)
-                .or_else(behind)
-                .or_else(stalls)
+                .or_else(outdated_replica_objection)
+                .or_else(stalled_writes_objection)
             {
                 None => return Ok(peer.clone()),
-                Some(why) => reasons.push(format!("{peer}: {why}")),
+                Some(why) => objections.push(format!("{peer}: {why}")),
             }
         }
-        Err(format!("no peer can take over ({})", reasons.join("; ")))
+        Err(format!("no peer can take over ({})", objections.join("; ")))
     }
 }

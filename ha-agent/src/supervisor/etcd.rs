@@ -61,18 +61,18 @@ impl Engine for EtcdEngine {
         if service.is_idle() {
             self.sync_phase_with_role(service, cx);
         }
-        let serving = self.phase != ServicePhase::Stopped;
-        self.view = view::arbiter_view(
+        let may_answer_clients = self.phase != ServicePhase::Stopped;
+        self.drbd_view = view::arbiter_view(
             drbd,
             &self.setup.members,
             self.setup.me,
-            serving,
+            may_answer_clients,
             reading.counts.losses,
         );
         self.remove_unproven_clean_nodes(service, drbd);
         self.outdated_nodes = self.outdated_peers(drbd, cx.now);
         self.handle_lost_peer(service, cx);
-        let is_active_here = service.primary
+        let is_active_here = service.is_primary
             && !service.is_evicting()
             && (self.phase == ServicePhase::Running || self.state_machine.is_none());
         service.set_active_node(
@@ -83,7 +83,7 @@ impl Engine for EtcdEngine {
                 drbd.primary_peer()
             },
         );
-        if service.is_evicting() && service.primary {
+        if service.is_evicting() && service.is_primary {
             return self.step_while_evicting(service, cx);
         }
         if self.in_manual_mode() && service.is_idle() {
@@ -95,28 +95,28 @@ impl Engine for EtcdEngine {
         if self.state_machine.is_none() && self.is_isolated && drbd.given_up() {
             return service.step_down(cx, "the peer has taken over", true, None);
         }
-        // An owner that has failed to bring DRBD up does not reconnect for two leases, whose length
-        // is looked up here. If its replica is damaged, every new connection ends at once, and
-        // would only restart the owner's wait for the peer's lease to expire.
-        let lease = self
+        // An owner that has failed to bring DRBD up does not reconnect for twice the length of its
+        // lease. If the owner's replica is damaged, every new connection ends at once, and would
+        // only restart the owner's wait for the peer's lease to expire.
+        let own_lease_length = self
             .state_machine_record()
-            .filter(|seen| seen.record.owner == self.setup.me)
-            .map(|seen| seen.record.lease);
-        let awaits_lease = !service.primary
-            && (service.drbd_up_failed_at.zip(lease))
-                .is_some_and(|(at, lease)| cx.now < at + 2 * lease);
+            .filter(|versioned| versioned.record.owner == self.setup.me)
+            .map(|versioned| versioned.record.lease);
+        let waits_for_peer_lease_expiry = !service.is_primary
+            && (service.drbd_up_failed_at.zip(own_lease_length))
+                .is_some_and(|(failed_at, lease)| cx.now < failed_at + 2 * lease);
         // DRBD stops connecting when both ends were Primary, so the agent must reconnect it.
         if drbd.given_up()
-            && !awaits_lease
+            && !waits_for_peer_lease_expiry
             && self.stop_urgency == StopUrgency::None
             && !self.resuming_io
-            && !(service.primary && drbd.fails_all_io())
+            && !(service.is_primary && drbd.fails_all_io())
         {
             service.bring_drbd_up(cx);
         }
         if self.state_machine.is_none() {
-            if let Some(local) = &reading.local {
-                self.ledger_says_active = local.claimed && local.command.is_none();
+            if let Some(local_state) = &reading.local {
+                self.ledger_says_active = local_state.claimed && local_state.command.is_none();
             }
             self.find_or_create_record(service, cx, drbd);
         } else {
@@ -124,17 +124,17 @@ impl Engine for EtcdEngine {
             self.step_down_if_cut_off(service, cx);
             self.repeat_resync_end_report(service, cx, drbd);
         }
-        if !service.primary && self.must_stay_secondary(service, cx) {
+        if !service.is_primary && self.must_stay_secondary(service, cx) {
             self.read_record_when_due(service, cx);
         } else {
             self.announces_step_down = false;
             self.accept_step_down_note();
-            self.decide(service, cx);
+            self.poll_and_act(service, cx);
         }
-        if !self.view.primaries.is_empty() {
+        if !self.drbd_view.primaries.is_empty() {
             self.off_evidence = None;
         }
-        if self.phase == ServicePhase::Failed && !service.forced_recovery_active {
+        if self.phase == ServicePhase::StartFailed && !service.forced_recovery_active {
             service.step_down(cx, "the start failed", drbd.cannot_write(), None);
         }
     }
@@ -149,7 +149,7 @@ impl Engine for EtcdEngine {
         {
             service.set_disk_marker(cx, true);
         }
-        if service.is_evicting() && service.primary {
+        if service.is_evicting() && service.is_primary {
             return self.step_while_evicting(service, cx);
         }
         if self.state_machine.is_none() {
@@ -159,12 +159,12 @@ impl Engine for EtcdEngine {
         if crate::sim::regression::Regression::RenewalNeedsReading.is_active() {
             return;
         }
-        self.decide_without_reading(service, cx);
+        self.poll_and_act_without_reading(service, cx);
     }
 
     fn reconcile_while_drbd_down(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         self.read_notes(service, cx);
-        self.view = ha_arbiter::Drbd::default();
+        self.drbd_view = ha_arbiter::Drbd::default();
         self.handle_record_deletion(service);
         if service.is_idle() {
             self.sync_phase_with_role(service, cx);
@@ -188,11 +188,12 @@ impl Engine for EtcdEngine {
             .flatten();
         status.decides =
             self.state_machine.is_some() || (status.decides && self.entering_manual_mode);
-        let machine = self
+        let active_state_machine = self
             .state_machine
             .as_ref()
             .filter(|_| self.phase != ServicePhase::Stopped);
-        status.lease_left_s = machine.map(|m| m.until().saturating_sub(cx.now).as_secs());
+        status.lease_left_s =
+            active_state_machine.map(|machine| machine.until().saturating_sub(cx.now).as_secs());
         status.fencing_failed = service
             .peers
             .iter()
@@ -204,29 +205,29 @@ impl Engine for EtcdEngine {
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
-        ended: EndedOperation,
+        ended_operation: EndedOperation,
     ) {
-        match (ended.operation, ended.result) {
+        match (ended_operation.operation, ended_operation.result) {
             (Operation::Promote, Ok(_)) => info!(resource = %service.name, "promoted to Primary"),
-            (Operation::Promote, Err(_)) => service.retry_later(cx.now),
+            (Operation::Promote, Err(_)) => service.delay_next_operation(cx.now),
             (Operation::Start { .. }, Ok(_)) => {
-                (self.phase, self.peer_fault, self.off_evidence) =
+                (self.phase, self.peer_step_down_fault, self.off_evidence) =
                     (ServicePhase::Running, None, None)
             }
             (Operation::Start { .. }, Err(failure)) => {
                 service.note_start_or_stop_failure(cx.now, &failure.why);
                 if failure.kind == FailureKind::NotBegun {
                     self.phase = ServicePhase::Stopped;
-                    return service.retry_later(cx.now);
+                    return service.delay_next_operation(cx.now);
                 }
-                self.phase = ServicePhase::Failed;
-                if !ended.cancelled {
+                self.phase = ServicePhase::StartFailed;
+                if !ended_operation.cancelled {
                     service.start_failed(cx.now, failure.why);
                 }
             }
             (Operation::Stop | Operation::ForceStop, Ok(_)) => self.note_service_stopped(service),
             (Operation::Stop | Operation::ForceStop, Err(failure)) => {
-                service.retry_later(cx.now);
+                service.delay_next_operation(cx.now);
                 if self.stop_urgency == StopUrgency::ByDeadline {
                     service.retry_stop_soon(cx.now);
                 }
@@ -324,11 +325,11 @@ impl Engine for EtcdEngine {
 
     fn is_running_steadily(&self) -> bool {
         self.phase == ServicePhase::Running
-            && self.view.primary
-            && !self.view.frozen
+            && self.drbd_view.primary
+            && !self.drbd_view.frozen
             && !self.is_isolated
             && self.stop_urgency == StopUrgency::None
-            && !self.is_switching()
+            && !self.has_pending_switchover()
     }
 
     fn objection_to_target(
@@ -337,66 +338,75 @@ impl Engine for EtcdEngine {
         peer: &str,
         cause: CauseKind,
     ) -> Option<String> {
-        let Some(member) = self.notes.nodes.get(peer) else {
+        let Some(peer_status) = self.notes.member_statuses.get(peer) else {
             return Some("failover-agent is not running there".into());
         };
-        if Some(&member.placement) != service.status.placement.as_ref() {
+        if Some(&peer_status.placement) != service.status.placement.as_ref() {
             return Some("its placement differs".into());
         }
-        let no_network = match cause {
-            CauseKind::Network => match &member.networks_up {
-                Some(theirs) => !self.networks.is_peer_better(theirs, &service.networks),
-                None => member.network_up != Some(true),
+        let peer_network_is_unfit = match cause {
+            CauseKind::Network => match &peer_status.networks_up {
+                Some(peer_networks_up) => !self
+                    .client_network_states
+                    .is_peer_better(peer_networks_up, &service.networks),
+                None => peer_status.network_up != Some(true),
             },
             CauseKind::Failback | CauseKind::Disk | CauseKind::Container => {
-                member.network_up == Some(false) && self.network_up
+                peer_status.network_up == Some(false) && self.client_networks_up
             }
             _ => false,
         };
-        if no_network {
+        if peer_network_is_unfit {
             return Some("its client network is not known to work".into());
         }
-        let failed = self
+        let container_failure = self
             .notes
             .failed_nodes
             .get(peer)
             .filter(|_| cause.avoids_failed_nodes());
-        let obstacle = member
+        let preflight_obstacle = peer_status
             .obstacle
             .as_ref()
             .filter(|_| cause != CauseKind::Requested);
-        member.why_not.as_ref().or(obstacle).or(failed).cloned()
+        peer_status
+            .why_not
+            .as_ref()
+            .or(preflight_obstacle)
+            .or(container_failure)
+            .cloned()
     }
 
     fn switch_over(&mut self, service: &mut Service, cx: &mut Context<'_>, to: &str, cause: Cause) {
         if cause.kind == CauseKind::Container {
-            let mut failed = self.notes.failed_nodes.clone();
-            failed.insert(cx.me().to_owned(), cause.text.clone());
-            self.write_failed_nodes(service, cx, &failed);
+            let mut failed_nodes = self.notes.failed_nodes.clone();
+            failed_nodes.insert(cx.me().to_owned(), cause.text.clone());
+            self.write_failed_nodes(service, cx, &failed_nodes);
         }
         self.queue_switchover(service, cx, Some(to.to_owned()), cause);
     }
 
     fn yield_to(&mut self, _: &mut Service, cx: &mut Context<'_>, to: &str, cause: Cause) {
-        self.own_fault.get_or_insert_with(|| cause.reason(cx.me()));
-        let reachable = |to: &_| self.view.clean.contains(*to) && !self.view.frozen;
+        self.own_step_down_fault
+            .get_or_insert_with(|| cause.reason(cx.me()));
+        let can_receive_handover =
+            |to: &_| self.drbd_view.clean.contains(*to) && !self.drbd_view.frozen;
         if let (None, Some(to)) = (
             self.switchover_target(),
-            self.setup.members.node(to).filter(reachable),
+            self.setup.members.node(to).filter(can_receive_handover),
         ) {
-            self.switchover = Switchover::moving(to, cause, cx.now);
+            self.switchover = Switchover::handing_over(to, cause, cx.now);
         }
     }
 
     fn clear_failed_nodes(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        self.state_dir_check.expire();
+        self.state_dir_check.expire_result();
         if !self.notes.failed_nodes.is_empty() {
             self.write_failed_nodes(service, cx, &Default::default());
         }
     }
 
     fn drain(&mut self, service: &mut Service, cx: &mut Context<'_>, reason: StopReason) -> bool {
-        if !std::mem::replace(&mut self.draining, true) {
+        if !std::mem::replace(&mut self.is_draining, true) {
             if self.phase == ServicePhase::Stopped
                 || self.state_machine.is_none()
                 || service.is_evicting()
@@ -412,26 +422,26 @@ impl Engine for EtcdEngine {
             );
         }
         // The drain is not complete while the containers are isolated from the network, because
-        // such a store must step down before the agent exits. Once it has, a node that reaches
-        // neither its peer nor etcd exits without waiting for the store to start elsewhere.
+        // such a store must step down before the agent exits. After the step-down, a node that
+        // reaches neither its peer nor etcd exits without waiting for the store to start elsewhere.
         if self.is_isolated && !service.is_evicted() {
             return false;
         }
         if self.phase == ServicePhase::Stopped
-            && !service.primary
+            && !service.is_primary
             && service.status.engine.is_some()
-            && self.view.connected.is_empty()
+            && self.drbd_view.connected.is_empty()
         {
             return true;
         }
         // If this node is still the owner at a shutdown, the switchover was aborted. No peer will
         // start the store, so there is nothing to wait for.
-        let stranded = reason == StopReason::Shutdown && self.is_owner();
-        let stays_here = (self.phase != ServicePhase::Stopped || stranded)
+        let is_owner_at_shutdown = reason == StopReason::Shutdown && self.is_owner();
+        let store_stays_here = (self.phase != ServicePhase::Stopped || is_owner_at_shutdown)
             && !service.is_stopping()
-            && !self.is_switching();
+            && !self.has_pending_switchover();
         let is_peer = |node: &String| node != cx.me();
-        stays_here
+        store_stays_here
             || match reason {
                 StopReason::Shutdown => service.status.served_by.iter().any(is_peer),
                 // Wait until the peer's start has completed, because this node takes the store back
@@ -441,16 +451,17 @@ impl Engine for EtcdEngine {
     }
 
     fn apply_changed_setup(&mut self, setup: &EngineSetup) -> bool {
-        let EngineSetup::Etcd(new) = setup else {
+        let EngineSetup::Etcd(new_setup) = setup else {
             return false;
         };
-        let compatible = new.session == self.setup.session && new.members == self.setup.members;
-        if compatible {
-            self.has_old_grace_time |= new.config.grace != self.setup.config.grace;
-            (self.setup.config, self.setup.fence) = (new.config.clone(), new.fence);
+        let applies_without_restart =
+            new_setup.session == self.setup.session && new_setup.members == self.setup.members;
+        if applies_without_restart {
+            self.has_old_grace_time |= new_setup.config.grace != self.setup.config.grace;
+            (self.setup.config, self.setup.fence) = (new_setup.config.clone(), new_setup.fence);
             self.notes_version = 0;
         }
-        compatible
+        applies_without_restart
     }
 
     fn needs_local_state(&self, _: &Service, _: Duration) -> bool {
@@ -482,17 +493,29 @@ impl Engine for EtcdEngine {
     }
 
     fn peer_fenced(&mut self, service: &mut Service, peer: &str, revision: Revision) {
-        if let Some(node) = self.setup.members.node(peer).filter(|_| !service.primary) {
+        if let Some(node) = self
+            .setup
+            .members
+            .node(peer)
+            .filter(|_| !service.is_primary)
+        {
             self.record_off_evidence(node, revision, OffEvidence::Fenced);
         }
         self.note_peer_fenced(service, peer);
     }
 
     fn peer_agent_runs(&self, service: &Service, cx: &Context<'_>, peer: &str) -> Option<bool> {
-        let heard = cx.node.sessions.get(&self.setup.session)?.heard(peer);
-        let placement = self.notes.nodes.get(peer).map(|it| &it.placement);
-        let is_recent = |at| cx.now < at + 2 * self.timing.renew;
-        Some(heard.is_some_and(is_recent) && placement == service.status.placement.as_ref())
+        let last_sign_of_life = cx.node.etcd_sessions.get(&self.setup.session)?.heard(peer);
+        let peer_placement = self
+            .notes
+            .member_statuses
+            .get(peer)
+            .map(|member| &member.placement);
+        let is_within_two_renewals = |at| cx.now < at + 2 * self.timing.renew;
+        Some(
+            last_sign_of_life.is_some_and(is_within_two_renewals)
+                && peer_placement == service.status.placement.as_ref(),
+        )
     }
 }
 
@@ -513,12 +536,13 @@ impl EtcdEngine {
     /// Removes nodes from the view's `clean` set if DRBD's disk states alone do not prove that they
     /// have all acknowledged writes.
     fn remove_unproven_clean_nodes(&mut self, service: &Service, drbd: &Drbd) {
-        let (me, current) = (
+        let (me, current_nodes) = (
             self.setup.me,
-            self.state_machine_record().map(|seen| seen.record.current),
+            self.state_machine_record()
+                .map(|versioned| versioned.record.current),
         );
-        let is_listed = current.is_none_or(|current| current.contains(me));
-        let view = &mut self.view;
+        let is_recorded_as_current = current_nodes.is_none_or(|nodes| nodes.contains(me));
+        let view = &mut self.drbd_view;
         // With unsafe DRBD settings a standby may miss writes. The Primary then leaves its peers
         // out of `clean`, the set of nodes with all writes, so that the state machine records them
         // as outdated and they cannot take over.
@@ -532,53 +556,58 @@ impl EtcdEngine {
         // A node that the record does not list as current may take over only if it is in sync with
         // a current peer (rule 9 of `ha-arbiter`). Peers that are UpToDate but not in sync with
         // this node are therefore removed from `clean`.
-        if !view.primary && !is_listed && view.clean.contains(me) && !drbd.has_all_writes() {
-            let in_sync = service.peers.iter().filter(|peer| drbd.in_sync_with(peer));
-            let in_sync: Nodes = in_sync
+        if !view.primary
+            && !is_recorded_as_current
+            && view.clean.contains(me)
+            && !drbd.has_all_writes()
+        {
+            let peers_in_sync = service.peers.iter().filter(|peer| drbd.in_sync_with(peer));
+            let peers_in_sync: Nodes = peers_in_sync
                 .filter_map(|peer| self.setup.members.node(peer))
                 .collect();
-            view.clean = view.clean.among(in_sync.with(me));
+            view.clean = view.clean.among(peers_in_sync.with(me));
         }
         // A Primary may start the store or resume I/O only if the record lists it as current and
-        // its disk is good. If it fails that test while its I/O is suspended or its service is
-        // stopped, `clean` is emptied below. The state machine then steps down, and leaves the
-        // store to a peer that has the data.
-        let lacks_replica = current.is_some_and(|current| !current.among(view.clean).contains(me));
-        if view.primary && lacks_replica && (view.frozen || !view.serving) {
+        // its disk is good. If the Primary fails that test while its I/O is suspended or its
+        // service is stopped, `clean` is emptied below. The state machine then steps down, and
+        // leaves the store to a peer that has the data.
+        let lacks_current_replica =
+            current_nodes.is_some_and(|nodes| !nodes.among(view.clean).contains(me));
+        if view.primary && lacks_current_replica && (view.frozen || !view.serving) {
             view.clean = Nodes::NONE;
         }
     }
 
-    /// Steps a store that is being evicted. The state machine is not polled, because it would
-    /// outdate the peer that must take over, or ask for a stop that has already failed.
+    /// Runs one step for a store that is being evicted. The state machine is not polled, because it
+    /// would outdate the peer that must take over, or ask for a stop that has already failed.
     fn step_while_evicting(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         (self.queued_switchover, self.switchover) = (None, Switchover::None);
         self.announces_step_down = service.is_evicted();
         if self.announces_step_down {
-            cx.session(self.setup.session).vacate(&service.name);
+            cx.etcd_session(self.setup.session).vacate(&service.name);
         }
         self.read_record_when_due(service, cx);
-        service.stop_if_evicted(cx, self.own_fault.clone());
+        service.stop_if_evicted(cx, self.own_step_down_fault.clone());
     }
 
     /// Updates the service's phase if DRBD's role has changed outside this agent's operations.
     fn sync_phase_with_role(&mut self, service: &mut Service, cx: &Context<'_>) {
-        if !service.primary {
+        if !service.is_primary {
             service.end_eviction();
         }
-        match (self.phase, service.primary) {
+        match (self.phase, service.is_primary) {
             (ServicePhase::Running, true) => service.flap_guard.note_service_running(),
             (_, true) if self.state_machine.is_none() => service.flap_guard.note_service_running(),
             (ServicePhase::Stopped, true) if service.flap_guard.pause_reason(cx.now).is_some() => {
-                self.phase = ServicePhase::Failed
+                self.phase = ServicePhase::StartFailed
             }
             (ServicePhase::Running, false) => {
                 warn!(resource = %service.name, "became Secondary unexpectedly");
                 self.note_service_stopped(service);
             }
-            (ServicePhase::Failed, false) => self.note_service_stopped(service),
+            (ServicePhase::StartFailed, false) => self.note_service_stopped(service),
             (ServicePhase::Stopped, false)
-                if self.has_old_grace_time && !self.view.primaries.is_empty() =>
+                if self.has_old_grace_time && !self.drbd_view.primaries.is_empty() =>
             {
                 self.restart_state_machine(service)
             }
@@ -588,24 +617,26 @@ impl EtcdEngine {
 
     /// Whether this Secondary must not become active. If so, sets the status to the reason.
     fn must_stay_secondary(&mut self, service: &mut Service, cx: &mut Context<'_>) -> bool {
-        if self.switchover_target().is_some() || service.operation() == Some(&Operation::Promote) {
+        if self.switchover_target().is_some()
+            || service.current_operation() == Some(&Operation::Promote)
+        {
             return false;
         }
-        if service.operation() == Some(&Operation::Up) {
+        if service.current_operation() == Some(&Operation::Up) {
             service
                 .status
                 .set_state(AgentState::Configuring, "bringing DRBD up");
             return true;
         }
-        if let Some(line) = service.flap_guard.pause_status_text(cx.now) {
-            service.status.set_state(AgentState::Blocked, line);
+        if let Some(pause_text) = service.flap_guard.pause_status_text(cx.now) {
+            service.status.set_state(AgentState::Blocked, pause_text);
             self.hand_over_after_failed_start(service, cx);
         } else if let Some(why) = self.why_must_not_become_active(service, cx) {
             service.report_not_ready(&why);
         } else {
             return false;
         }
-        cx.session(self.setup.session).vacate(&service.name);
+        cx.etcd_session(self.setup.session).vacate(&service.name);
         self.announces_step_down =
             self.phase == ServicePhase::Stopped && self.switchover_target().is_none();
         true

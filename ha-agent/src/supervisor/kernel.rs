@@ -29,26 +29,29 @@ pub(super) fn protocol_problem(drbd: &Drbd) -> Option<String> {
 }
 
 /// Why DRBD's quorum would let both sides of a partition write.
-pub(super) fn quorum_setting_problem(drbd: &Drbd, copies: usize) -> Option<String> {
-    let needs = match &drbd.quorum {
-        Some(quorum) if quorum.excludes_others(copies) => return None,
+pub(super) fn quorum_setting_problem(drbd: &Drbd, replica_count: usize) -> Option<String> {
+    let quorum_setting = match &drbd.quorum {
+        Some(quorum) if quorum.excludes_others(replica_count) => return None,
         Some(quorum) => quorum.needs.as_str(),
         None => "off",
     };
     Some(format!(
-        "the kernel uses `quorum {needs}`, which lets both sides of a partition write"
+        "the kernel uses `quorum {quorum_setting}`, which lets both sides of a partition write"
     ))
 }
 
-/// Returns `configured` with DRBD's actual failure detection time, if that is longer. If it is too
-/// long for the lease, a DRBD connection no longer counts as a renewal of the lease (rule 5).
-pub(super) fn timing_with_detection(configured: &Config, detection: Duration) -> Config {
-    let mut setup = configured.clone();
-    setup.notices_loss = setup.notices_loss.map(|loss| loss.max(detection));
-    if setup.check().is_err() {
-        setup.notices_loss = None;
+/// Returns `configured` with DRBD's actual failure detection time, if that is longer. If the
+/// detection time is too long for the lease, a DRBD connection no longer counts as a renewal of the
+/// lease (rule 5 of `ha-arbiter`).
+pub(super) fn timing_with_detection(configured: &Config, detection_time: Duration) -> Config {
+    let mut timing = configured.clone();
+    timing.notices_loss = timing
+        .notices_loss
+        .map(|configured_time| configured_time.max(detection_time));
+    if timing.check().is_err() {
+        timing.notices_loss = None;
     }
-    setup
+    timing
 }
 
 /// Formats a problem in DRBD's settings for the status, with its consequence and the remedy.

@@ -16,30 +16,30 @@ use super::etcd::notes::DISARMED_NOTE;
 use super::node::{Context, EtcdRequester};
 use crate::host::{ClientId, Name};
 
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(20);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const ETCD_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(20);
+const ETCD_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct ModeChange {
     client: ClientId,
     /// The text of the `disarmed` note, or `None` to delete the note and so arm the cluster.
-    note: Option<String>,
+    disarmed_note: Option<String>,
     /// The new mode is `ignore`. Manual operations bypass the record, which would then be out of
     /// date, so the record must be deleted.
     deletes_record: bool,
     deadline: Duration,
-    pending: BTreeMap<Name, PendingStore>,
-    error: String,
+    pending_stores: BTreeMap<Name, PendingStore>,
+    last_error: String,
 }
 
 struct PendingStore {
     session: usize,
-    stage: ChangeStage,
+    stage: ModeChangeStage,
     next_request_at: Duration,
     request_in_flight: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ChangeStage {
+enum ModeChangeStage {
     WritingNote,
     /// The store's notes were read from etcd after the `disarmed` note was sent, and must now be
     /// checked for the change.
@@ -55,20 +55,21 @@ impl ModeChange {
         disarmed: Option<&Disarmed>,
         stores: impl Iterator<Item = (Name, usize)>,
     ) -> Self {
-        let note = disarmed.map(|d| serde_json::to_string(d).expect("strings serialize"));
-        let mut pending = BTreeMap::new();
+        let disarmed_note =
+            disarmed.map(|disarmed| serde_json::to_string(disarmed).expect("strings serialize"));
+        let mut pending_stores = BTreeMap::new();
         for (name, session) in stores {
-            cx.session(session).set_note(
+            cx.etcd_session(session).set_note(
                 &name,
                 DISARMED_NOTE,
-                note.as_deref(),
+                disarmed_note.as_deref(),
                 Lifetime::Permanent,
             );
-            pending.insert(
+            pending_stores.insert(
                 name,
                 PendingStore {
                     session,
-                    stage: ChangeStage::WritingNote,
+                    stage: ModeChangeStage::WritingNote,
                     next_request_at: cx.now,
                     request_in_flight: false,
                 },
@@ -76,28 +77,28 @@ impl ModeChange {
         }
         ModeChange {
             client,
-            note,
-            deletes_record: disarmed.is_some_and(|d| d.mode == Mode::Ignore),
-            deadline: cx.now + CONFIRMATION_TIMEOUT,
-            pending,
-            error: "etcd did not confirm the change in time".into(),
+            disarmed_note,
+            deletes_record: disarmed.is_some_and(|disarmed| disarmed.mode == Mode::Ignore),
+            deadline: cx.now + ETCD_CONFIRMATION_TIMEOUT,
+            pending_stores,
+            last_error: "etcd did not confirm the change in time".into(),
         }
     }
 
     pub(super) fn handle_etcd_event(&mut self, event: &Event<EtcdRequester>) {
-        let store = self.pending.get_mut(&event.resource);
+        let store = self.pending_stores.get_mut(&event.resource);
         let Some(store) = store.filter(|_| event.tag == EtcdRequester::ModeChange(self.client))
         else {
             return;
         };
         store.request_in_flight = false;
         store.stage = match (store.stage, event.answer) {
-            (ChangeStage::WritingNote, Answer::Seen(_)) => ChangeStage::NotesRead,
-            (ChangeStage::DeletingRecord, Answer::Seen(None)) => ChangeStage::Done,
+            (ModeChangeStage::WritingNote, Answer::Seen(_)) => ModeChangeStage::NotesRead,
+            (ModeChangeStage::DeletingRecord, Answer::Seen(None)) => ModeChangeStage::Done,
             (stage, _) => stage,
         };
         if let Some(error) = &event.error {
-            self.error = error.to_string();
+            self.last_error = error.to_string();
         }
     }
 
@@ -105,41 +106,42 @@ impl ModeChange {
     /// the mode change.
     pub(super) fn advance(&mut self, cx: &mut Context<'_>) -> bool {
         let (now, requester) = (cx.now, EtcdRequester::ModeChange(self.client));
-        for (name, store) in &mut self.pending {
-            let session = cx.session(store.session);
-            if store.stage == ChangeStage::NotesRead {
-                let stored = session
+        for (name, store) in &mut self.pending_stores {
+            let session = cx.etcd_session(store.session);
+            if store.stage == ModeChangeStage::NotesRead {
+                let note_in_etcd = session
                     .notes(name)
                     .get(DISARMED_NOTE)
                     .map(|note| &note.text);
-                (store.stage, store.next_request_at) = match stored == self.note.as_ref() {
-                    false => (ChangeStage::WritingNote, store.next_request_at),
-                    true if self.deletes_record => (ChangeStage::DeletingRecord, now),
-                    true => (ChangeStage::Done, now),
-                };
+                (store.stage, store.next_request_at) =
+                    match note_in_etcd == self.disarmed_note.as_ref() {
+                        false => (ModeChangeStage::WritingNote, store.next_request_at),
+                        true if self.deletes_record => (ModeChangeStage::DeletingRecord, now),
+                        true => (ModeChangeStage::Done, now),
+                    };
             }
             if now >= self.deadline {
                 session.cancel_note(name, DISARMED_NOTE);
-            } else if store.stage != ChangeStage::Done
+            } else if store.stage != ModeChangeStage::Done
                 && !store.request_in_flight
                 && now >= store.next_request_at
             {
-                (store.request_in_flight, store.next_request_at) = (true, now + POLL_INTERVAL);
+                (store.request_in_flight, store.next_request_at) = (true, now + ETCD_POLL_INTERVAL);
                 match store.stage {
-                    ChangeStage::DeletingRecord => session.forget(now, name, requester),
+                    ModeChangeStage::DeletingRecord => session.forget(now, name, requester),
                     _ => session.ask(now, name, requester, Request::Observe),
                 }
             }
         }
-        self.pending
-            .retain(|_, store| store.stage != ChangeStage::Done);
-        let response = match self.pending.keys().next() {
+        self.pending_stores
+            .retain(|_, store| store.stage != ModeChangeStage::Done);
+        let response = match self.pending_stores.keys().next() {
             None => AgentResponse::Done {},
             Some(_) if now < self.deadline => return false,
             Some(name) => AgentResponse::Error {
                 error: format!(
                     "{name}: {}. A change that did not reach etcd has no effect",
-                    self.error
+                    self.last_error
                 ),
             },
         };

@@ -34,13 +34,14 @@ pub(super) use state::QuorumEngine;
 use state::{SwitchoverStage, has_given_up_connecting};
 
 /// How often the ledger, mount and lock of a store are read while nothing happens to the store.
-const LOCAL_STATE_INTERVAL: Duration = Duration::from_secs(10);
+const LOCAL_STATE_READ_INTERVAL: Duration = Duration::from_secs(10);
 
 /// If a hung state directory hides whether an operator's command has ended, the command counts as
 /// running until the read of the store's local state is overdue by this time.
 const UNOBSERVABLE_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a peer has to take a store that was stopped here by force.
+/// How long this node waits for a peer to take over a store that was stopped here by force, before
+/// it may start the store again itself.
 const WAIT_FOR_PEER_TAKEOVER: Duration = Duration::from_secs(20);
 
 impl Engine for QuorumEngine {
@@ -51,22 +52,22 @@ impl Engine for QuorumEngine {
         reading: &StoreReading,
         reading_age: Duration,
     ) {
-        let (drbd, manual) = (&*reading.drbd, apply_disarmed_mode(service, cx));
+        let (drbd, in_manual_mode) = (&*reading.drbd, apply_disarmed_mode(service, cx));
         self.serves_with_quorum = false;
-        if !self.has_data {
+        if !self.has_replica {
             service.set_active_node(cx.now, drbd.primary_peer());
             service
                 .status
                 .set_state(AgentState::Tiebreaker, "diskless tiebreaker");
-            if !manual && has_given_up_connecting(drbd) {
+            if !in_manual_mode && has_given_up_connecting(drbd) {
                 service.bring_drbd_up(cx);
             }
             return;
         }
-        self.infer_unmount_from_demotion(service, service.primary, !drbd.lacks_quorum());
-        if let Some(local) = &reading.local {
-            self.local_state.clone_from(local);
-            self.local_state_due_at = cx.now + LOCAL_STATE_INTERVAL;
+        self.infer_unmount_from_demotion(service, service.is_primary, !drbd.lacks_quorum());
+        if let Some(local_state) = &reading.local {
+            self.local_state.clone_from(local_state);
+            self.local_state_due_at = cx.now + LOCAL_STATE_READ_INTERVAL;
         } else if cx.now > self.local_state_due_at + UNOBSERVABLE_COMMAND_TIMEOUT
             && self.local_state.command.take().is_some()
         {
@@ -74,16 +75,19 @@ impl Engine for QuorumEngine {
             // operator's command has ended and that a Primary has the store mounted. The health
             // checks then resume, and notice if the command has left the service incomplete.
             (self.local_state.claimed, self.local_state.mounted) =
-                (service.primary, service.primary);
+                (service.is_primary, service.is_primary);
             self.needs_journal_check = false;
         }
-        self.stopped_by_agent &= !service.primary;
+        self.stopped_by_agent &= !service.is_primary;
         self.disarmed_mode_queries
             .query_connected_peers(service, cx, drbd);
-        if let Some(file) = self.vote.poll(cx.now, drbd, reading.counts) {
-            service.submit(cx, StoreJob::Save(file));
+        if let Some(vote_file) = self
+            .vote_tracker
+            .update_from_reading(cx.now, drbd, reading.counts)
+        {
+            service.submit(cx, StoreJob::Save(vote_file));
         }
-        let before = self.observation;
+        let previous_observation = self.observation;
         self.observation = self.build_observation(service, cx, drbd, reading_age);
         self.report_roles(service, cx, drbd);
         if !self.observation.primary && !self.observation.left {
@@ -92,60 +96,60 @@ impl Engine for QuorumEngine {
         if service.is_evicting() {
             self.update_deadlines_only(service, cx.now);
             service.stop_if_evicted(cx, None);
-        } else if manual && service.is_idle() {
+        } else if in_manual_mode && service.is_idle() {
             service.clear_deadlines();
             service.clear_stuck();
             (self.state_machine, self.needs_journal_check) = (Agent::new(cx.now), true);
-            let text = service.status.disarmed.as_ref().map(Disarmed::line);
+            let status_text = service.status.disarmed.as_ref().map(Disarmed::line);
             service
                 .status
-                .set_state(AgentState::Manual, text.unwrap_or_default());
-        } else if self.observation != before && !service.schedule.has_local_state {
+                .set_state(AgentState::Manual, status_text.unwrap_or_default());
+        } else if self.observation != previous_observation && !service.schedule.has_local_state {
             // DRBD's state has changed, possibly through an operator's command. Decide only after a
             // reading that includes the store's ledger, mount and lock, which would show that
             // command.
             service.schedule.request_reading();
             self.update_deadlines_only(service, cx.now);
         } else {
-            self.decide(service, cx, drbd);
+            self.poll_and_act(service, cx, drbd);
         }
     }
 
     fn reconcile_without_reading(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        let manual = apply_disarmed_mode(service, cx);
-        if manual || !self.has_data {
+        let in_manual_mode = apply_disarmed_mode(service, cx);
+        if in_manual_mode || !self.has_replica {
             return service.clear_deadlines();
         }
         // Without a reading, take the role and the quorum from DRBD's event stream. If that stream
         // is not available either, the deadlines stay unchanged.
-        if let Some(announced) = cx.host.announced(&service.name) {
-            self.infer_unmount_from_demotion(service, announced.primary, announced.quorum);
-            self.observation.primary = announced.primary;
-            self.observation.quorum = announced.quorum && self.quorum_setting_problem.is_none();
+        if let Some(drbd_events) = cx.host.announced(&service.name) {
+            self.infer_unmount_from_demotion(service, drbd_events.primary, drbd_events.quorum);
+            self.observation.primary = drbd_events.primary;
+            self.observation.quorum = drbd_events.quorum && self.quorum_setting_problem.is_none();
             self.update_deadlines_only(service, cx.now);
         }
     }
 
     fn reconcile_while_drbd_down(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        let manual = apply_disarmed_mode(service, cx);
+        let in_manual_mode = apply_disarmed_mode(service, cx);
         (self.observation, self.local_state, self.serves_with_quorum) = Default::default();
         service.end_eviction();
-        service.handle_drbd_down(cx, manual);
+        service.handle_drbd_down(cx, in_manual_mode);
     }
 
     fn operation_ended(
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
-        ended: EndedOperation,
+        ended_operation: EndedOperation,
     ) {
-        match (ended.operation, ended.result) {
+        match (ended_operation.operation, ended_operation.result) {
             (Operation::Start { .. }, Ok(_)) => {
                 (self.service_incomplete, self.promotion_refusal) = (false, None);
                 (self.local_state.claimed, self.local_state.mounted) = (true, true);
             }
             (Operation::Start { .. }, Err(failure)) => {
-                self.start_failed(service, cx, failure, ended.cancelled)
+                self.start_failed(service, cx, failure, ended_operation.cancelled)
             }
             (Operation::Stop | Operation::ForceStop | Operation::Switch(_), Ok(_)) => {
                 (
@@ -156,7 +160,7 @@ impl Engine for QuorumEngine {
             }
             (Operation::Stop | Operation::ForceStop, Err(failure)) => {
                 self.service_incomplete = true;
-                service.retry_later(cx.now);
+                service.delay_next_operation(cx.now);
                 service.note_start_or_stop_failure(cx.now, &failure.why);
             }
             (Operation::Switch(to), Err(failure)) => self.switch_failed(service, cx, to, &failure),
@@ -181,8 +185,8 @@ impl Engine for QuorumEngine {
             (StoreJob::SyncMode(peer), result) => self
                 .disarmed_mode_queries
                 .query_ended(service, cx.now, peer, result),
-            (StoreJob::ReadFailedNodes, Ok(Output::FailedNodes(failed))) => {
-                self.failed_nodes = Some(failed)
+            (StoreJob::ReadFailedNodes, Ok(Output::FailedNodes(failed_nodes))) => {
+                self.failed_nodes = Some(failed_nodes)
             }
             (StoreJob::AskStandby(_), result) => self.target_check_ended(service, result),
             (StoreJob::WriteFailedNodes(_), result) => self.failed_nodes_written(service, result),
@@ -243,23 +247,19 @@ impl Engine for QuorumEngine {
 
     fn yield_to(&mut self, service: &mut Service, cx: &mut Context<'_>, _: &str, _: Cause) {
         self.leave_store_to_peer_until =
-            cx.now + service.automatic().grace + WAIT_FOR_PEER_TAKEOVER;
+            cx.now + service.automatic_settings().grace + WAIT_FOR_PEER_TAKEOVER;
     }
 
     fn clear_failed_nodes(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        if let Some(failed) = self
-            .failed_nodes
-            .as_mut()
-            .filter(|failed| !failed.is_empty())
-        {
-            failed.clear();
+        if let Some(failed_nodes) = self.failed_nodes.as_mut().filter(|nodes| !nodes.is_empty()) {
+            failed_nodes.clear();
             service.submit(cx, StoreJob::WriteFailedNodes(FailedNodes::new()));
         }
     }
 
     fn drain(&mut self, service: &mut Service, cx: &mut Context<'_>, reason: StopReason) -> bool {
         match reason {
-            _ if !self.has_data || service.is_evicted() => true,
+            _ if !self.has_replica || service.is_evicted() => true,
             _ if !service.is_idle() => false,
             StopReason::Shutdown => self.shut_down(service, cx),
             _ => {
@@ -270,18 +270,19 @@ impl Engine for QuorumEngine {
     }
 
     fn apply_changed_setup(&mut self, setup: &EngineSetup) -> bool {
-        let EngineSetup::Quorum(new) = setup else {
+        let EngineSetup::Quorum(new_setup) = setup else {
             return false;
         };
-        self.setup.synchronous = new.synchronous;
+        self.setup.synchronous = new_setup.synchronous;
         true
     }
 
     fn needs_local_state(&self, service: &Service, now: Duration) -> bool {
-        let standby =
+        let is_idle_standby =
             self.observation.served && !self.observation.left && self.local_state.command.is_none();
-        let quiet = (self.serves_with_quorum || standby) && !service.schedule.awaits_new_reading();
-        self.has_data && (!quiet || now >= self.local_state_due_at)
+        let store_is_steady =
+            (self.serves_with_quorum || is_idle_standby) && !service.schedule.awaits_new_reading();
+        self.has_replica && (!store_is_steady || now >= self.local_state_due_at)
     }
 }
 
@@ -289,11 +290,16 @@ impl QuorumEngine {
     /// Records the store as unmounted if this node has become Secondary while it kept quorum and no
     /// eviction was under way. With quorum, only an eviction demotes a mounted store, so the mount
     /// need not be read to know this.
-    fn infer_unmount_from_demotion(&mut self, service: &Service, primary: bool, quorum: bool) {
+    fn infer_unmount_from_demotion(
+        &mut self,
+        service: &Service,
+        is_primary: bool,
+        has_quorum: bool,
+    ) {
         if self.observation.primary
             && self.observation.quorum
-            && !primary
-            && quorum
+            && !is_primary
+            && has_quorum
             && !service.is_evicting()
         {
             (self.local_state.mounted, self.local_state.claimed) = (false, false);

@@ -20,10 +20,10 @@ const MAX_READING_PAUSE: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub(super) struct DrbdReader {
     last_reading: Reading,
-    last_reading_began: Duration,
+    last_reading_began_at: Duration,
     /// The stores have not been stepped since `last_reading` arrived.
     reading_is_new: bool,
-    read_job_began: Option<Duration>,
+    read_job_began_at: Option<Duration>,
     next_read_at: Duration,
     read_error: Option<String>,
 }
@@ -37,35 +37,37 @@ impl DrbdReader {
         stores: &mut BTreeMap<Name, Store>,
     ) -> Duration {
         let reading_is_new = std::mem::take(&mut self.reading_is_new);
-        let reading_age = cx.now.saturating_sub(self.last_reading_began);
-        let (mut next, mut needs_reading) = (Duration::MAX, false);
+        let reading_age = cx.now.saturating_sub(self.last_reading_began_at);
+        let (mut next_step_at, mut needs_reading) = (Duration::MAX, false);
         for (name, store) in stores.iter_mut() {
             let schedule = &mut store.service.schedule;
             if schedule.is_due(cx.now) {
                 if schedule.accepts_reading(reading_is_new, reading_age < READING_REUSE_TIME) {
                     store.step(cx, self.last_reading.stores.get(name), reading_age);
-                } else if let Some(waited) = schedule.waited_time_if_step_is_overdue(cx.now) {
-                    store.step_without_reading(cx, waited, self.read_error.as_deref());
+                } else if let Some(waited_time) = schedule.waited_time_if_step_is_overdue(cx.now) {
+                    store.step_without_reading(cx, waited_time, self.read_error.as_deref());
                 }
             }
             needs_reading |= store.service.schedule.is_due(cx.now);
-            next = next.min(store.service.schedule.next_step(cx.now));
+            next_step_at = next_step_at.min(store.service.schedule.next_step(cx.now));
         }
-        if !needs_reading || self.read_job_began.is_some() {
-            return next;
+        if !needs_reading || self.read_job_began_at.is_some() {
+            return next_step_at;
         }
         if cx.now < self.next_read_at {
-            return next.min(self.next_read_at);
+            return next_step_at.min(self.next_read_at);
         }
-        let mut inspect = Vec::new();
+        let mut stores_needing_local_state = Vec::new();
         for (name, store) in stores {
             let needs_local_state_now = store.needs_local_state(cx.now);
             store.service.schedule.reading_began(needs_local_state_now);
-            inspect.extend(needs_local_state_now.then(|| name.clone()));
+            stores_needing_local_state.extend(needs_local_state_now.then(|| name.clone()));
         }
-        self.read_job_began = Some(cx.now);
-        cx.submit(Job::Read { inspect });
-        next
+        self.read_job_began_at = Some(cx.now);
+        cx.submit(Job::Read {
+            inspect: stores_needing_local_state,
+        });
+        next_step_at
     }
 
     pub(super) fn read_job_ended(
@@ -74,7 +76,7 @@ impl DrbdReader {
         stores: &mut BTreeMap<Name, Store>,
         result: JobResult,
     ) {
-        let began = self.read_job_began.take().unwrap_or(cx.now);
+        let job_began_at = self.read_job_began_at.take().unwrap_or(cx.now);
         let mut reading = match result {
             Ok(Output::Reading(reading)) => reading,
             other => {
@@ -86,7 +88,8 @@ impl DrbdReader {
         // Pause for twice as long as the reading took. Operations cause bursts of DRBD events, each
         // of which asks for a reading, and readings without a pause would take the CPU from those
         // operations.
-        self.next_read_at = cx.now + (2 * cx.now.saturating_sub(began)).min(MAX_READING_PAUSE);
+        self.next_read_at =
+            cx.now + (2 * cx.now.saturating_sub(job_began_at)).min(MAX_READING_PAUSE);
         if let Some(modes) = reading.modes.take() {
             cx.node.modes = modes;
         }
@@ -100,9 +103,9 @@ impl DrbdReader {
         }
         (
             self.last_reading,
-            self.last_reading_began,
+            self.last_reading_began_at,
             self.reading_is_new,
             self.read_error,
-        ) = (reading, began, true, None);
+        ) = (reading, job_began_at, true, None);
     }
 }

@@ -34,7 +34,7 @@ use crate::host::{
     StoreJob, StoreReading, StoreSetup,
 };
 use handshake::BitmapExchangeWatch;
-use health::Health;
+use health::HealthMonitor;
 use ladder::RecoveryLadder;
 use relocation::Relocation;
 
@@ -48,7 +48,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
 pub(super) struct Store {
     pub(super) service: Service,
     engine: Box<dyn Engine>,
-    health: Health,
+    health: HealthMonitor,
     relocation: Relocation,
     recovery_ladder: RecoveryLadder,
     bitmap_exchange_watch: BitmapExchangeWatch,
@@ -73,7 +73,7 @@ impl Store {
         cx.host.publish(&service.status);
         Store {
             engine,
-            health: Health::new(index),
+            health: HealthMonitor::new(index),
             relocation: Relocation::new(&service),
             recovery_ladder: RecoveryLadder::default(),
             bitmap_exchange_watch: BitmapExchangeWatch::default(),
@@ -87,11 +87,12 @@ impl Store {
     }
 
     pub(super) fn apply_changed_setup(&mut self, cx: &mut Context<'_>, setup: &StoreSetup) -> bool {
-        let (old, new) = (&self.service.resource, &setup.resource);
+        let (old_resource, new_resource) = (&self.service.resource, &setup.resource);
         // A new mount point or lxcpath is refused while this node is Primary, because the agent
         // could no longer find the running containers.
-        let paths_changed =
-            self.service.primary && (old.mount != new.mount || old.lxcpath != new.lxcpath);
+        let paths_changed = self.service.is_primary
+            && (old_resource.mount != new_resource.mount
+                || old_resource.lxcpath != new_resource.lxcpath);
         if paths_changed || !self.engine.apply_changed_setup(&setup.engine) {
             return false;
         }
@@ -99,9 +100,9 @@ impl Store {
         if self.service.resource != setup.resource {
             info!(resource = %self.service.name, "the placement was reloaded");
             self.service.apply_setup(setup, cx.me());
-            self.health.reset();
+            self.health.reset_container_health();
             self.relocation = Relocation::new(&self.service);
-            self.publish(cx);
+            self.publish_status(cx);
         }
         true
     }
@@ -110,13 +111,13 @@ impl Store {
     /// releases nothing, while an operation runs or the agent is responsible for active containers.
     pub(super) fn release_if_removable(&mut self, cx: &mut Context<'_>) -> bool {
         let service = &self.service;
-        let is_serving = service.primary && !service.resource.containers.is_empty();
-        if !service.is_idle() || (is_serving && service.status.decides) {
+        let has_active_containers = service.is_primary && !service.resource.containers.is_empty();
+        if !service.is_idle() || (has_active_containers && service.status.decides) {
             return false;
         }
         cx.host.set_deadlines(&service.name, Deadlines::default());
         if let Some(session) = self.etcd_session() {
-            cx.session(session).remove(&service.name);
+            cx.etcd_session(session).remove(&service.name);
         }
         true
     }
@@ -143,23 +144,23 @@ impl Store {
             }
             None => self.engine.reconcile_while_drbd_down(service, cx),
         }
-        self.recover(cx);
-        self.record_owner(cx);
+        self.recover_from_faults(cx);
+        self.record_active_peer_in_ledger(cx);
         self.end_step(cx);
     }
 
     pub(super) fn step_without_reading(
         &mut self,
         cx: &mut Context<'_>,
-        waited: Duration,
-        error: Option<&str>,
+        waited_time: Duration,
+        read_error: Option<&str>,
     ) {
-        if let Some(announced) = cx.host.announced(&self.service.name) {
-            self.set_role(announced.primary);
+        if let Some(drbd_events) = cx.host.announced(&self.service.name) {
+            self.set_role(drbd_events.primary);
         }
         self.engine.reconcile_without_reading(&mut self.service, cx);
-        if waited >= REPORT_DRBD_UNREADABLE_AFTER {
-            let why = error.unwrap_or("DRBD does not report its state");
+        if waited_time >= REPORT_DRBD_UNREADABLE_AFTER {
+            let why = read_error.unwrap_or("DRBD does not report its state");
             self.service.status.set_state(AgentState::Unknown, why);
         }
         if self.runs_health_probes() {
@@ -168,12 +169,12 @@ impl Store {
         self.end_step(cx);
     }
 
-    fn set_role(&mut self, primary: bool) {
+    fn set_role(&mut self, is_primary: bool) {
         let service = &mut self.service;
-        if std::mem::replace(&mut service.primary, primary) != primary {
-            self.health.reset();
+        if std::mem::replace(&mut service.is_primary, is_primary) != is_primary {
+            self.health.reset_container_health();
         }
-        if !primary {
+        if !is_primary {
             service.degraded_reason = None;
             service.clear_stuck();
         }
@@ -184,38 +185,39 @@ impl Store {
     }
 
     fn runs_health_probes(&self) -> bool {
-        self.is_armed() && self.service.automatic().failed_probes > 0
+        self.is_armed() && self.service.automatic_settings().failed_probes > 0
     }
 
-    /// Runs the first rungs of the recovery ladder: detach a disk, restart a container, switch
-    /// over.
-    fn recover(&mut self, cx: &mut Context<'_>) {
-        let (armed, monitored) = (self.is_armed(), self.runs_health_probes());
+    /// Runs the recovery actions that need no force: detaches a failing disk, restarts a container,
+    /// or switches over.
+    fn recover_from_faults(&mut self, cx: &mut Context<'_>) {
+        let (is_armed, runs_health_probes) = (self.is_armed(), self.runs_health_probes());
         let (service, engine) = (&mut self.service, &mut *self.engine);
-        if monitored {
+        if runs_health_probes {
             self.health.watch_storage(service, cx);
         } else {
             service.status.ready.clear();
         }
-        if armed {
-            self.bitmap_exchange_watch.watch(service, cx);
+        if is_armed {
+            self.bitmap_exchange_watch
+                .reset_connection_if_overdue(service, cx);
         }
-        let settled = armed
+        let service_is_steady = is_armed
             && engine.is_running_steadily()
             && service.is_idle()
             && !service.forced_recovery_active
             && !service.is_evicting()
             && cx.node.stop_reason.is_none();
-        if settled && monitored {
+        if service_is_steady && runs_health_probes {
             self.health.watch_containers(service, engine, cx);
         } else {
             self.health.pause_container_probes(service);
         }
-        let mut healthy = false;
-        if settled && service.is_idle() {
-            match self.health.fault(service, cx) {
-                // After a failed switchover for a disk fault, wait for a fresh health check. Its
-                // result decides whether the next attempt may use force.
+        let mut service_is_healthy = false;
+        if service_is_steady && service.is_idle() {
+            match self.health.fault_requiring_move(service, cx) {
+                // After a failed switchover for a disk fault, wait for a fresh health check. That
+                // check's result decides whether the next attempt may use force.
                 Some(cause)
                     if cause.kind == CauseKind::Disk
                         && service.switchover_error.is_some()
@@ -224,27 +226,35 @@ impl Store {
                     .relocation
                     .move_away_from_fault(service, engine, cx, cause),
                 None if self.health.handle_stalling_peer(service, cx) => {}
-                None => (healthy, service.degraded_reason, service.lock_wait) = (true, None, None),
+                None => {
+                    (
+                        service_is_healthy,
+                        service.degraded_reason,
+                        service.lock_wait,
+                    ) = (true, None, None)
+                }
             }
         }
-        self.relocation.fail_back(service, engine, cx, healthy);
+        self.relocation
+            .fail_back(service, engine, cx, service_is_healthy);
     }
 
     /// Notes the active peer in a standby's ledger. No operation runs on a standby when the store
     /// moves between other nodes, so nothing else would update that ledger.
-    fn record_owner(&mut self, cx: &mut Context<'_>) {
+    fn record_active_peer_in_ledger(&mut self, cx: &mut Context<'_>) {
         let status = &self.service.status;
-        let peer = status
+        let active_peer = status
             .served_by
             .as_ref()
             .filter(|node| status.decides && *node != cx.me());
-        if peer != self.recorded_owner.as_ref()
+        if active_peer != self.recorded_owner.as_ref()
             && self.service.is_idle()
             && cx.now >= self.record_owner_retry_at
         {
-            self.recorded_owner = peer.cloned();
-            if let Some(peer) = peer {
-                self.service.submit(cx, StoreJob::RecordOwner(peer.clone()));
+            self.recorded_owner = active_peer.cloned();
+            if let Some(active_peer) = active_peer {
+                self.service
+                    .submit(cx, StoreJob::RecordOwner(active_peer.clone()));
             }
         }
     }
@@ -253,15 +263,16 @@ impl Store {
         let service = &mut self.service;
         self.recovery_ladder.step(service, &mut *self.engine, cx);
         service.continue_eviction(cx);
-        if let Some(reason) = cx.node.stop_reason.filter(|_| !service.exiting) {
-            service.exiting = reason == StopReason::Restart
+        if let Some(reason) = cx.node.stop_reason.filter(|_| !service.agent_is_exiting) {
+            service.agent_is_exiting = reason == StopReason::Restart
                 || cx.now >= *self.drain_deadline.get_or_insert(cx.now + DRAIN_TIMEOUT)
                 || self.engine.drain(service, cx, reason);
         }
         self.engine.finish_step(service, cx);
-        let runs = |peer: &String| (peer.clone(), self.engine.peer_agent_runs(service, cx, peer));
-        let runs = BTreeMap::from_iter(service.peers.iter().map(runs));
-        service.report_heartbeats(cx, |peer| runs[peer]);
+        let peer_and_agent_runs =
+            |peer: &String| (peer.clone(), self.engine.peer_agent_runs(service, cx, peer));
+        let agent_runs_by_peer = BTreeMap::from_iter(service.peers.iter().map(peer_and_agent_runs));
+        service.report_heartbeats(cx, |peer| agent_runs_by_peer[peer]);
         service.save_flap_counts(cx);
         if service.deadlines.silence == Some(Duration::ZERO) {
             service.evict_if_io_blocks_stop(cx);
@@ -276,10 +287,10 @@ impl Store {
         if self.deadlines_sent_to_host.replace(deadlines) != Some(deadlines) {
             cx.host.set_deadlines(&service.name, deadlines);
         }
-        self.publish(cx);
+        self.publish_status(cx);
     }
 
-    fn publish(&mut self, cx: &mut Context<'_>) {
+    fn publish_status(&mut self, cx: &mut Context<'_>) {
         let Service {
             status,
             flap_guard,
@@ -331,8 +342,8 @@ impl Store {
                     }
                     _ => {}
                 }
-                let ended = service.finish_operation(cx, operation, result);
-                self.engine.operation_ended(service, cx, ended);
+                let ended_operation = service.finish_operation(cx, operation, result);
+                self.engine.operation_ended(service, cx, ended_operation);
             }
             StoreJob::ProbeContainers => self.health.containers_probed(service, cx.now, result),
             StoreJob::ProbeStorage { .. } => self.health.storage_probed(service, cx.now, result),
@@ -352,7 +363,7 @@ impl Store {
                 (self.recorded_owner, self.record_owner_retry_at) = (None, cx.now + RETRY_DELAY);
             }
             StoreJob::Disconnect(peer) => {
-                service.disconnecting = false;
+                service.disconnect_is_running = false;
                 service.schedule.invalidate_readings();
                 if let Err(failure) = result {
                     warn!(resource = %service.name, "cannot reset the connection to {peer}: {}", failure.why);
@@ -386,10 +397,10 @@ impl Store {
             request,
             AgentRequest::Resume { .. } | AgentRequest::Takeover { .. }
         ) {
-            service.flap_guard.resume();
+            service.flap_guard.reset_pause_and_counts();
             service.degraded_reason = None;
             self.health.reset_including_backoff();
-            self.relocation.retry_now();
+            self.relocation.clear_move_pauses();
             self.engine.clear_failed_nodes(service, cx);
         }
         service.schedule.request_reading();
@@ -419,13 +430,13 @@ impl Store {
     }
 
     pub(super) fn may_exit(&self) -> bool {
-        self.service.exiting
-            && (matches!(self.service.operation(), None | Some(Operation::Up))
+        self.service.agent_is_exiting
+            && (matches!(self.service.current_operation(), None | Some(Operation::Up))
                 || self.service.is_evicted())
     }
 
     pub(super) fn log_exit(&self) {
-        let text = match (self.service.primary, self.etcd_session()) {
+        let text = match (self.service.is_primary, self.etcd_session()) {
             (true, Some(_)) => {
                 "remains active without failover-agent. If the replication link fails, I/O is \
                  suspended here and the peer takes over"

@@ -1,7 +1,7 @@
 //! Polls the etcd engine's state machine, and carries out its actions.
 //!
 //! The state machine assumes that every action that it returns is carried out.
-//! [`EtcdEngine::decide`] therefore polls a copy, and keeps the copy only if
+//! [`EtcdEngine::poll_and_act`] therefore polls a copy, and keeps the copy only if
 //! [`EtcdEngine::can_perform_action`] allows the action. Otherwise the state machine could believe,
 //! for example, that a service has started which has not.
 //!
@@ -26,91 +26,100 @@ use crate::supervisor::service::Service;
 const RESYNC_END_REPORT_INTERVAL: Duration = Duration::from_secs(15);
 
 impl EtcdEngine {
-    pub(super) fn decide(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+    pub(super) fn poll_and_act(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         if self
             .state_machine_record()
-            .is_some_and(|seen| seen.record.owner != self.setup.me)
+            .is_some_and(|versioned| versioned.record.owner != self.setup.me)
             && self.switchover_target().is_some()
         {
             self.switchover = Switchover::None;
         }
         // A promotion or a resume-io must end before the state machine decides the next action.
-        if self.resuming_io || service.operation() == Some(&Operation::Promote) {
+        if self.resuming_io || service.current_operation() == Some(&Operation::Promote) {
             return self.renew_lease_only(service, cx);
         }
         // The state machine assumes that its actions are carried out, so a clone of it is polled.
         // The clone replaces the original only if the action that it returns can be carried out
         // now.
-        let Some(mut machine) = self.state_machine.clone() else {
+        let Some(mut state_machine_copy) = self.state_machine.clone() else {
             return;
         };
         #[cfg(test)]
         if crate::sim::regression::Regression::RenewalsFirst.is_active()
-            && service.primary
-            && cx.now >= machine.renewed() + self.timing.renew
+            && service.is_primary
+            && cx.now >= state_machine_copy.renewed() + self.timing.renew
         {
             return self.renew_lease_only(service, cx);
         }
         if let Some(to) = self.switchover_target() {
-            machine.hand_over(to);
+            state_machine_copy.hand_over(to);
         }
-        machine.set_notices_loss(
+        state_machine_copy.set_notices_loss(
             self.timing
                 .notices_loss
-                .map(|loss| loss + self.excess_reading_age),
+                .map(|detection_time| detection_time + self.excess_reading_age),
         );
-        machine.set_outdated(self.outdated_nodes);
-        self.report_client_leases(&mut machine, service, cx);
-        let action = machine.poll(cx.now, &self.view);
+        state_machine_copy.set_outdated(self.outdated_nodes);
+        self.report_client_leases(&mut state_machine_copy, service, cx);
+        let action = state_machine_copy.poll(cx.now, &self.drbd_view);
         if !self.can_perform_action(service, cx, action) {
             return self.renew_lease_only(service, cx);
         }
-        service.schedule.wake_at(cx.now, machine.next_poll(cx.now));
-        self.state_machine = Some(machine);
+        service
+            .schedule
+            .wake_at(cx.now, state_machine_copy.next_poll(cx.now));
+        self.state_machine = Some(state_machine_copy);
         self.perform_action(service, cx, action);
         if let Action::Wait(why) = action {
             self.handle_wait_action(service, cx, why);
         }
     }
 
-    pub(super) fn decide_without_reading(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+    pub(super) fn poll_and_act_without_reading(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+    ) {
         let me = self.setup.me;
-        if let Some(mut machine) = self.state_machine.clone() {
-            self.report_client_leases(&mut machine, service, cx);
-            self.state_machine = Some(machine);
+        if let Some(mut state_machine) = self.state_machine.clone() {
+            self.report_client_leases(&mut state_machine, service, cx);
+            self.state_machine = Some(state_machine);
         }
         // If DRBD's events show a failed local disk or a lost peer, the affected node must be
         // removed from the record's current nodes at once (rule 7 of `ha-arbiter`). The state
         // machine is therefore polled without waiting for a reading of DRBD.
-        if let Some(current) = self.state_machine_record().map(|seen| seen.record.current)
+        if let Some(current_nodes) = self
+            .state_machine_record()
+            .map(|versioned| versioned.record.current)
             && let Some(events) = cx
                 .host
                 .announced(&service.name)
                 .filter(|events| events.primary)
-            && (!events.disks_usable || events.current_peers < current.without(me).iter().count())
-            && current.contains(me)
+            && (!events.disks_usable
+                || events.current_peers < current_nodes.without(me).iter().count())
+            && current_nodes.contains(me)
             && self.phase != ServicePhase::Stopped
             && !self.resuming_io
-            && let Some(machine) = &mut self.state_machine
+            && let Some(state_machine) = &mut self.state_machine
         {
             // The events do not say which peer was lost, so with a good local disk only this node
             // counts as having all writes. The next reading of DRBD adds the healthy peers again,
             // and continues any switchover.
-            let clean = if events.disks_usable {
+            let clean_nodes = if events.disks_usable {
                 Nodes::only(me)
             } else {
-                current.without(me)
+                current_nodes.without(me)
             };
-            machine.stay();
-            machine.set_notices_loss(None);
-            let action = machine.poll(
+            state_machine.stay();
+            state_machine.set_notices_loss(None);
+            let action = state_machine.poll(
                 cx.now,
                 &Drbd {
                     primary: true,
                     serving: true,
                     frozen: false,
-                    clean,
-                    ..self.view
+                    clean: clean_nodes,
+                    ..self.drbd_view
                 },
             );
             return self.perform_action(service, cx, action);
@@ -119,12 +128,15 @@ impl EtcdEngine {
     }
 
     fn renew_lease_only(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        let primary = service.primary || service.operation() == Some(&Operation::Promote);
-        if let Some(mut machine) = self.state_machine.clone() {
-            self.report_client_leases(&mut machine, service, cx);
-            let action = machine.poll_without_drbd(cx.now, primary);
-            service.schedule.wake_at(cx.now, machine.next_poll(cx.now));
-            self.state_machine = Some(machine);
+        let is_primary_or_promoting =
+            service.is_primary || service.current_operation() == Some(&Operation::Promote);
+        if let Some(mut state_machine) = self.state_machine.clone() {
+            self.report_client_leases(&mut state_machine, service, cx);
+            let action = state_machine.poll_without_drbd(cx.now, is_primary_or_promoting);
+            service
+                .schedule
+                .wake_at(cx.now, state_machine.next_poll(cx.now));
+            self.state_machine = Some(state_machine);
             self.perform_action(service, cx, action);
         }
     }
@@ -135,24 +147,24 @@ impl EtcdEngine {
         cx: &mut Context<'_>,
         action: Action,
     ) -> bool {
-        let takes_over = self
+        let peer_owns_record = self
             .state_machine_record()
-            .is_some_and(|seen| seen.record.owner != self.setup.me);
+            .is_some_and(|versioned| versioned.record.owner != self.setup.me);
         let revision_is_saved = cx.now >= self.revision_save_deadline;
         match action {
             // Check that this node could start the store before it takes the record from another
             // owner. If a check fails, that owner keeps the record and can still resume the
             // service.
-            Action::Ask(_, Request::Acquire(swap)) if takes_over => {
-                !service.exiting
+            Action::Ask(_, Request::Acquire(swap)) if peer_owns_record => {
+                !service.agent_is_exiting
                     && !self.delays_takeover_for_owner(service, cx.now)
                     && self.why_must_not_become_active(service, cx).is_none()
                     && self.passes_start_checks(service, cx)
                     && service.count_failover(cx, &swap.record.epoch.to_string())
             }
-            Action::Ask(_, Request::MarkOutdated(_)) if self.view.frozen => {
+            Action::Ask(_, Request::MarkOutdated(_)) if self.drbd_view.frozen => {
                 cx.now >= self.may_outdate_peer_at
-                    && self.fence_handlers.is_empty()
+                    && self.fence_handler_calls.is_empty()
                     && self.decide_whether_to_outdate_peer(service, cx)
                         == OutdatingDecision::Allowed
             }
@@ -162,7 +174,7 @@ impl EtcdEngine {
             Action::ResumeIo => {
                 revision_is_saved
                     && !service.is_evicting()
-                    && service.operation() != Some(&Operation::ForceStop)
+                    && service.current_operation() != Some(&Operation::ForceStop)
             }
             _ => true,
         }
@@ -185,29 +197,31 @@ impl EtcdEngine {
     }
 
     fn perform_action(&mut self, service: &mut Service, cx: &mut Context<'_>, action: Action) {
-        let cannot_write = service
+        let drbd_cannot_write = service
             .drbd
             .as_deref()
             .is_some_and(facts::Drbd::cannot_write);
-        let owner = self.state_machine_record().map(|seen| seen.record.owner);
-        let former = owner.filter(|owner| *owner != self.setup.me);
+        let owner = self
+            .state_machine_record()
+            .map(|versioned| versioned.record.owner);
+        let other_owner = owner.filter(|owner| *owner != self.setup.me);
         self.stop_urgency = match action {
-            Action::LetGo(Refused::NotOwner) if former.is_none() => StopUrgency::None,
-            Action::LetGo(_) if cannot_write => StopUrgency::Now,
+            Action::LetGo(Refused::NotOwner) if other_owner.is_none() => StopUrgency::None,
+            Action::LetGo(_) if drbd_cannot_write => StopUrgency::Now,
             Action::LetGo(_) => self.stop_urgency.max(StopUrgency::ByDeadline),
             _ => StopUrgency::None,
         };
         match action {
             Action::Wait(_) => {}
             Action::Ask(ticket, request) => {
-                if let (Request::Acquire(swap), Some(former)) = (request, former) {
-                    self.former_owner_and_epoch = Some((former, swap.record.epoch));
+                if let (Request::Acquire(swap), Some(other_owner)) = (request, other_owner) {
+                    self.former_owner_and_epoch = Some((other_owner, swap.record.epoch));
                 }
                 cx.host.crash_point("ask", request_name(&request));
                 self.ask_etcd(
                     service,
                     cx,
-                    EtcdRequester::Machine(self.incarnation, ticket),
+                    EtcdRequester::StateMachine(self.state_machine_incarnation, ticket),
                     request,
                 );
             }
@@ -226,26 +240,26 @@ impl EtcdEngine {
             Action::Serve => {
                 self.note_unfenced_owner(service, cx.now);
                 (self.phase, self.former_owner_and_epoch) = (ServicePhase::Starting, None);
-                let (failover, evidence) =
+                let (failover_reason, off_evidence_text) =
                     (service.failover_reason(), self.describe_off_evidence());
                 let epoch = self
                     .state_machine_record()
-                    .map_or(0, |seen| seen.record.epoch);
+                    .map_or(0, |versioned_record| versioned_record.record.epoch);
                 let is_switchover_to_me = |reply: &SwitchoverReply| {
                     reply.to.as_deref() == Some(cx.me())
                         && reply.why.is_none()
                         && reply.epoch == epoch.checked_sub(1)
                 };
                 // A start that is marked `requested` is allowed to fail, which returns the store to
-                // the previously active node. The mark is therefore set only if no peer has
+                // the previously active node. `requested` is therefore set only if no peer has
                 // reported a fault.
-                let is_healthy = self.peer_fault.is_none()
+                let no_peer_reported_fault = self.peer_step_down_fault.is_none()
                     && self.notes.failed_nodes.keys().all(|node| node == cx.me());
-                let start = Operation::Start {
+                let start_operation = Operation::Start {
                     epoch: Some(epoch),
-                    routine: failover.is_none(),
-                    requested: failover.is_none()
-                        && is_healthy
+                    routine: failover_reason.is_none(),
+                    requested: failover_reason.is_none()
+                        && no_peer_reported_fault
                         && self
                             .notes
                             .switchover_reply
@@ -253,11 +267,14 @@ impl EtcdEngine {
                             .is_some_and(is_switchover_to_me),
                     from: service.former_active_peer.clone(),
                 };
-                let reason = match (self.peer_fault.clone(), failover) {
-                    (fault, Some(lost)) => Some(format!("{}; {evidence}", fault.unwrap_or(lost))),
+                let start_reason = match (self.peer_step_down_fault.clone(), failover_reason) {
+                    (fault, Some(disconnect_text)) => Some(format!(
+                        "{}; {off_evidence_text}",
+                        fault.unwrap_or(disconnect_text)
+                    )),
                     (fault, None) => fault,
                 };
-                service.begin_operation(cx, start, reason);
+                service.begin_operation(cx, start_operation, start_reason);
             }
             Action::ResumeIo => {
                 self.resuming_io = true;
@@ -271,13 +288,13 @@ impl EtcdEngine {
                     && service.stuck_reason.is_some()
                     && service.last_operation_hung => {}
             Action::LetGo(why) => {
-                let forced = self.stop_urgency != StopUrgency::None || cannot_write;
+                let must_force_stop = self.stop_urgency != StopUrgency::None || drbd_cannot_write;
                 let why = match self.switchover_target() {
                     Some(to) => format!("switchover to {}", self.node_name(to)),
                     None => why.meaning().to_owned(),
                 };
                 service.status.why = None;
-                service.step_down(cx, &why, forced, self.own_fault.clone());
+                service.step_down(cx, &why, must_force_stop, self.own_step_down_fault.clone());
             }
         }
     }
@@ -286,7 +303,7 @@ impl EtcdEngine {
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
-        why: Option<Refused>,
+        refusal: Option<Refused>,
     ) {
         // The containers were killed at a deadline, but this node has kept the store after all, so
         // the service must be started again.
@@ -296,22 +313,27 @@ impl EtcdEngine {
         {
             return self.restart_state_machine(service);
         }
-        self.use_fence_device(service, cx, why);
-        let moving = self.switchover_target().is_some();
-        if why != Some(Refused::NoAnswer) {
-            service.status.why = why.map(|why| why.as_str().to_owned());
+        self.use_fence_device(service, cx, refusal);
+        let is_switching_over = self.switchover_target().is_some();
+        if refusal != Some(Refused::NoAnswer) {
+            service.status.why = refusal.map(|refusal| refusal.as_str().to_owned());
         }
-        let owner_is_lost = self
+        let owner_is_disconnected = self
             .state_machine_record()
-            .is_some_and(|seen| !self.view.connected.contains(seen.record.owner));
+            .is_some_and(|versioned| !self.drbd_view.connected.contains(versioned.record.owner));
         let status = &mut service.status;
-        match (why, status.served_by.clone()) {
-            (Some(why @ (Refused::TargetNotReady | Refused::WritesWait)), _) if moving => {
-                self.abort_switchover(service, cx, why.meaning());
+        match (refusal, status.served_by.clone()) {
+            (Some(refusal @ (Refused::TargetNotReady | Refused::WritesWait)), _)
+                if is_switching_over =>
+            {
+                self.abort_switchover(service, cx, refusal.meaning());
             }
-            _ if matches!(self.phase, ServicePhase::Starting | ServicePhase::Failed) => {}
-            _ if moving && self.phase == ServicePhase::Running => {}
-            _ if moving => status.set_state(AgentState::SwitchingOver, "switching over"),
+            _ if matches!(
+                self.phase,
+                ServicePhase::Starting | ServicePhase::StartFailed
+            ) => {}
+            _ if is_switching_over && self.phase == ServicePhase::Running => {}
+            _ if is_switching_over => status.set_state(AgentState::SwitchingOver, "switching over"),
             (None, _) if self.phase == ServicePhase::Running => service.report_running(),
             (Some(Refused::NoAnswer), _) if self.runs_as_writable_owner() => {
                 service.report_running()
@@ -320,37 +342,39 @@ impl EtcdEngine {
             (Some(Refused::LeaseHeld | Refused::PeerPrimary) | None, Some(node)) => {
                 status.set_standby(&node)
             }
-            (Some(why), Some(node)) if self.phase == ServicePhase::Stopped => {
-                let text = format!("active on {node}; cannot take over: {}", why.meaning());
-                status.set_state(AgentState::StandbyNotReady, text);
+            (Some(refusal), Some(node)) if self.phase == ServicePhase::Stopped => {
+                let status_text =
+                    format!("active on {node}; cannot take over: {}", refusal.meaning());
+                status.set_state(AgentState::StandbyNotReady, status_text);
             }
-            (Some(Refused::LeaseHeld), _) if owner_is_lost => {
+            (Some(Refused::LeaseHeld), _) if owner_is_disconnected => {
                 let owner = status.owner.as_deref().unwrap_or_default();
-                let text =
+                let status_text =
                     format!("no connection to the owner, {owner}, whose lease is still valid");
-                status.set_state(AgentState::Waiting, text);
+                status.set_state(AgentState::Waiting, status_text);
             }
-            (Some(why), _) => status.set_state(AgentState::Waiting, why.meaning()),
+            (Some(refusal), _) => status.set_state(AgentState::Waiting, refusal.meaning()),
             (None, None) => status.set_state(AgentState::Waiting, "no active node"),
         }
     }
 
     fn runs_as_writable_owner(&self) -> bool {
-        self.phase == ServicePhase::Running && self.is_owner() && !self.view.frozen
+        self.phase == ServicePhase::Running && self.is_owner() && !self.drbd_view.frozen
     }
 
     /// Reports the end of a resync again while this node is connected but not recorded as current.
-    /// The owner records it as current only when the owner's DRBD knows that the resync has ended.
+    /// The owner records this node as current only when the owner's DRBD knows that the resync has
+    /// ended.
     pub(super) fn repeat_resync_end_report(
         &mut self,
         service: &Service,
         cx: &mut Context<'_>,
         drbd: &facts::Drbd,
     ) {
-        let left_out = self
+        let is_recorded_as_outdated = self
             .record
-            .is_some_and(|seen| !seen.record.current.contains(self.setup.me));
-        if !left_out || !drbd.connected() {
+            .is_some_and(|versioned| !versioned.record.current.contains(self.setup.me));
+        if !is_recorded_as_outdated || !drbd.connected() {
             self.next_resync_end_report_at = None;
         } else if cx.now
             >= *self

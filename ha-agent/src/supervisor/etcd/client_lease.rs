@@ -1,5 +1,6 @@
-//! The client lease (rule 10): a node's promise to take its containers off the network soon after
-//! it has lost both its peer and etcd. The peer relies on the promise to take over sooner.
+//! The client lease (rule 10 of `ha-arbiter`): a node's promise to take its containers off the
+//! network soon after it has lost both its peer and etcd. The peer relies on the promise to take
+//! over sooner.
 //!
 //! A node must keep a promise from before it publishes it until it has read from etcd that the
 //! promise is withdrawn. [`EtcdEngine::isolation_deadline`] therefore uses the shorter of the
@@ -26,26 +27,27 @@ const MAX_OWNER_HEAD_START: Duration = Duration::from_secs(7);
 /// the owner can renew its lease first.
 #[derive(Default)]
 pub(super) struct EtcdReachability {
-    answered_at: Option<Duration>,
+    last_answer_at: Option<Duration>,
     owner_head_start_until: Duration,
 }
 
 impl EtcdReachability {
     pub(super) fn note_answer(&mut self, now: Duration, timing: &Config) {
-        let gap = now.saturating_sub(self.answered_at.replace(now).unwrap_or(now));
+        let time_since_last_answer =
+            now.saturating_sub(self.last_answer_at.replace(now).unwrap_or(now));
         // A gap between etcd's answers counts as an outage, which delays a takeover to give the
         // owner a head start. A slow etcd leaves a short gap before every answer, and could delay
         // the takeover for ever. Soon after a head start, only a longer gap therefore counts.
-        let is_recent = !self.owner_head_start_until.is_zero()
+        let had_recent_head_start = !self.owner_head_start_until.is_zero()
             && now < self.owner_head_start_until + 2 * MAX_OWNER_HEAD_START;
-        let allowance = if is_recent {
+        let extra_gap_allowance = if had_recent_head_start {
             timing.patience
         } else {
             Duration::ZERO
         };
-        if gap > timing.renew + allowance + MAX_READING_INTERVAL {
-            self.owner_head_start_until =
-                (now + gap.min(MAX_OWNER_HEAD_START)).max(self.owner_head_start_until);
+        if time_since_last_answer > timing.renew + extra_gap_allowance + MAX_READING_INTERVAL {
+            self.owner_head_start_until = (now + time_since_last_answer.min(MAX_OWNER_HEAD_START))
+                .max(self.owner_head_start_until);
         }
     }
 
@@ -57,56 +59,66 @@ impl EtcdReachability {
 }
 
 impl EtcdEngine {
-    /// The configured client lease, if this node can keep it without interrupting a healthy service.
+    /// Returns the configured client lease, if this node can honour that lease without interrupting
+    /// a healthy service.
     pub(super) fn offered_client_lease(&self, service: &Service) -> Option<Duration> {
-        let (length, timing) = (service.automatic().client_lease, &self.timing);
+        let (client_lease, timing) = (service.automatic_settings().client_lease, &self.timing);
         // The client lease must be long enough for the DRBD connection alone to renew it while etcd
         // is down, and must end early enough to leave time for a stop within the etcd lease.
-        let fits = timing.notices_loss? + 2 * MAX_READING_INTERVAL + ISOLATION_LEAD_TIME <= length
-            && length + timing.stop + timing.margin <= timing.lease;
+        let client_lease_fits_timing =
+            timing.notices_loss? + 2 * MAX_READING_INTERVAL + ISOLATION_LEAD_TIME <= client_lease
+                && client_lease + timing.stop + timing.margin <= timing.lease;
         // The client lease promises that this node stops answering clients. A store with a
         // `deactivate` hook offers none, because the hook controls something outside the
         // containers, which isolating the containers would leave on the network.
-        let has_hook = service.resource.hooks.deactivate.is_some();
-        (fits && service.peers.len() == 1 && !has_hook).then_some(length)
+        let has_deactivate_hook = service.resource.hooks.deactivate.is_some();
+        (client_lease_fits_timing && service.peers.len() == 1 && !has_deactivate_hook)
+            .then_some(client_lease)
     }
 
     /// Returns [`Self::offered_client_lease`], and logs a warning whenever a configured client
     /// lease becomes unusable.
     pub(super) fn client_lease_to_publish(&mut self, service: &Service) -> Option<Duration> {
-        let offered = self.offered_client_lease(service);
-        let is_ignored = offered.is_none() && !service.automatic().client_lease.is_zero();
-        if !std::mem::replace(&mut self.ignores_client_lease, is_ignored) && is_ignored {
+        let offered_lease = self.offered_client_lease(service);
+        let configured_lease_is_unusable =
+            offered_lease.is_none() && !service.automatic_settings().client_lease.is_zero();
+        if !std::mem::replace(&mut self.ignores_client_lease, configured_lease_is_unusable)
+            && configured_lease_is_unusable
+        {
             tracing::warn!(
                 resource = %service.name,
                 "`client_lease` has no effect: it needs two replicas, no `deactivate` hook, the default `engine_lost`, \
                  3 s more than DRBD's detection time, and 5 s less than `lease`"
             );
         }
-        offered
+        offered_lease
     }
 
     fn published_client_lease(&self, node: &str) -> Option<Duration> {
-        let millis = self.notes.nodes.get(node)?.client_lease_ms;
-        millis.map(Duration::from_millis)
+        let client_lease_ms = self.notes.member_statuses.get(node)?.client_lease_ms;
+        client_lease_ms.map(Duration::from_millis)
     }
 
-    /// When the containers must leave the network.
+    /// When the containers must leave the network to keep this node's client lease, or `None` if
+    /// this node has no client lease or no state machine.
     pub(super) fn isolation_deadline(&self, service: &Service) -> Option<Duration> {
-        let published = self.published_client_lease(self.node_name(self.setup.me));
-        let length = self
+        let published_lease = self.published_client_lease(self.node_name(self.setup.me));
+        let shortest_client_lease = self
             .offered_client_lease(service)
             .into_iter()
-            .chain(published)
+            .chain(published_lease)
             .min()?;
-        Some(self.state_machine.as_ref()?.renewed() + length.saturating_sub(ISOLATION_LEAD_TIME))
+        Some(
+            self.state_machine.as_ref()?.renewed()
+                + shortest_client_lease.saturating_sub(ISOLATION_LEAD_TIME),
+        )
     }
 
-    /// Tells the state machine about this node's client lease and the peer's. Call it before each
-    /// poll.
+    /// Tells the state machine about this node's client lease and the peer's. Call this method
+    /// before each poll of the state machine.
     pub(super) fn report_client_leases(
         &self,
-        machine: &mut Agent,
+        state_machine: &mut Agent,
         service: &Service,
         cx: &mut Context<'_>,
     ) {
@@ -114,10 +126,12 @@ impl EtcdEngine {
         // network, but only if they can serve again later. That rules out containers that were
         // killed, and an agent that is stopping, because nothing would reconnect them after its
         // exit.
-        let may_wait = !service.containers_killed && !self.draining;
-        machine.set_leaves_network(may_wait && self.isolation_deadline(service).is_some());
-        let session = cx.session(self.setup.session);
-        let silence = || {
+        let containers_can_serve_again = !service.containers_killed && !self.is_draining;
+        state_machine.set_leaves_network(
+            containers_can_serve_again && self.isolation_deadline(service).is_some(),
+        );
+        let session = cx.etcd_session(self.setup.session);
+        let peer_silence = || {
             let peer = service.peers.first()?;
             let revision = session.read_revision(&service.name)?;
             Some(Silence::new(
@@ -126,10 +140,11 @@ impl EtcdEngine {
                 self.published_client_lease(peer)?,
             ))
         };
-        let is_wanted = !service.automatic().client_lease.is_zero();
+        let client_lease_is_configured = !service.automatic_settings().client_lease.is_zero();
         #[cfg(test)]
-        let is_wanted = is_wanted && !crate::sim::regression::Regression::TwoLeases.is_active();
-        machine.report_silence(silence().filter(|_| is_wanted));
+        let client_lease_is_configured = client_lease_is_configured
+            && !crate::sim::regression::Regression::TwoLeases.is_active();
+        state_machine.report_silence(peer_silence().filter(|_| client_lease_is_configured));
     }
 
     /// Reads etcd again after this node has taken the record. Only such a read is sure to show the
@@ -140,41 +155,50 @@ impl EtcdEngine {
         cx: &mut Context<'_>,
         answer: Answer,
     ) {
-        let is_promised = |peer: &String| self.published_client_lease(peer).is_some();
-        if matches!(answer, Answer::Acquired(..)) && service.peers.iter().any(is_promised) {
-            self.ask_etcd(service, cx, EtcdRequester::Store(cx.now), Request::Observe);
+        let has_published_client_lease =
+            |peer: &String| self.published_client_lease(peer).is_some();
+        if matches!(answer, Answer::Acquired(..))
+            && service.peers.iter().any(has_published_client_lease)
+        {
+            self.ask_etcd(service, cx, EtcdRequester::Engine(cx.now), Request::Observe);
         }
     }
 
     /// Whether this node delays its takeover because etcd has only just returned. The disconnected
     /// owner may be waiting with its containers running, and gets time to reach etcd first.
     pub(super) fn delays_takeover_for_owner(&self, service: &Service, now: Duration) -> bool {
-        !service.automatic().client_lease.is_zero()
+        !service.automatic_settings().client_lease.is_zero()
             && self.etcd_reachability.etcd_has_just_recovered(now)
-            && self.view.connected.is_empty()
+            && self.drbd_view.connected.is_empty()
             && self.record_revision_when_peer_was_off
-                != self.state_machine_record().map(|seen| seen.revision)
+                != self
+                    .state_machine_record()
+                    .map(|versioned| versioned.revision)
     }
 
     /// The disconnected peers that DRBD has marked as Outdated, which keeps them from taking over.
     pub(super) fn outdated_peers(&mut self, drbd: &Drbd, now: Duration) -> Nodes {
-        let marked: Nodes = (drbd.copies())
-            .filter(|(_, it)| !it.connected() && it.all_disks(Disk::Outdated))
+        let peers_marked_outdated: Nodes = (drbd.copies())
+            .filter(|(_, peer)| !peer.connected() && peer.all_disks(Disk::Outdated))
             .filter_map(|(name, _)| self.setup.members.node(name))
             .collect();
-        if marked != self.marked_outdated.0 {
-            self.marked_outdated = (marked, now);
+        if peers_marked_outdated != self.peers_marked_outdated_since.0 {
+            self.peers_marked_outdated_since = (peers_marked_outdated, now);
         }
         // Trust DRBD's Outdated mark on a peer only after this node has written the record to start
         // the store, because an earlier mark may predate a time when that peer was the owner. A
         // fence-peer handler other than the agent's can set the mark too, so the handler settings
         // must have been known to be safe when the mark appeared.
-        let mark_is_trusted = self.phase != ServicePhase::Stopped
+        let outdated_mark_is_trusted = self.phase != ServicePhase::Stopped
             && !self.may_lose_writes
-            && self.was_fence_setup_fresh_at(self.marked_outdated.1);
+            && self.was_fence_setup_fresh_at(self.peers_marked_outdated_since.1);
         #[cfg(test)]
-        let mark_is_trusted =
-            mark_is_trusted && !crate::sim::regression::Regression::DepartedPeerIsRival.is_active();
-        if mark_is_trusted { marked } else { Nodes::NONE }
+        let outdated_mark_is_trusted = outdated_mark_is_trusted
+            && !crate::sim::regression::Regression::DepartedPeerIsRival.is_active();
+        if outdated_mark_is_trusted {
+            peers_marked_outdated
+        } else {
+            Nodes::NONE
+        }
     }
 }

@@ -6,8 +6,8 @@
 //! the node. The host enforces them even if the supervisor stalls.
 //!
 //! While the lease is in force, `silence` or `reset` is lifted only after the host has confirmed
-//! that the containers are off the network. The one delay is at the agent's start, while the state
-//! machine asks etcd about a lease that has already ended.
+//! that the containers are off the network. The deadlines are postponed only at the agent's start,
+//! while the state machine asks etcd about a lease that has already ended.
 
 use std::time::Duration;
 
@@ -21,12 +21,12 @@ use crate::host::Operation;
 use crate::supervisor::kernel;
 use crate::supervisor::service::Service;
 
-/// How long before the end of the lease the containers are silenced.
+/// How long before the end of the lease the containers are killed.
 const CONTAINER_KILL_LEAD_TIME: Duration = Duration::from_secs(1);
 
-/// A reading of DRBD may be this old without any correction, because the lease's safety margin
-/// covers the delay. The watchdog's timeout leaves the same time to feed the watchdog after a
-/// reading.
+/// Up to this age, a reading of DRBD does not lengthen the assumed failure detection time, because
+/// the lease's safety margin covers the delay. The watchdog's timeout leaves the same time to feed
+/// the watchdog after a reading.
 const READING_AGE_ALLOWANCE: Duration = Duration::from_millis(500);
 
 impl EtcdEngine {
@@ -39,14 +39,14 @@ impl EtcdEngine {
         drbd: &Drbd,
         reading_age: Duration,
     ) {
-        let configured = &self.setup.config;
+        let configured_timing = &self.setup.config;
         self.excess_reading_age = reading_age.saturating_sub(READING_AGE_ALLOWANCE);
-        if let Some(detection) = drbd.notices_within {
-            self.timing = kernel::timing_with_detection(configured, detection);
+        if let Some(detection_time) = drbd.notices_within {
+            self.timing = kernel::timing_with_detection(configured_timing, detection_time);
             if drbd.connected() {
                 self.all_peers_connected_at = self
                     .all_peers_connected_at
-                    .max(now.saturating_sub(detection + reading_age));
+                    .max(now.saturating_sub(detection_time + reading_age));
             }
         }
         // A DRBD connection normally renews the lease, because a connected peer cannot become
@@ -64,57 +64,63 @@ impl EtcdEngine {
         // network. A peer may have taken over before the deletion, and both nodes would then answer
         // clients. The isolation therefore stays in force for as long as this node's I/O is
         // blocked.
-        let stays_isolated =
+        let stays_isolated_without_record =
             self.state_machine.is_none() && self.is_isolated && service.is_io_blocked();
-        let isolate = if stays_isolated {
+        let isolate_at = if stays_isolated_without_record {
             service.deadlines.isolate
         } else {
-            self.isolation_deadline(service).filter(|_| service.primary)
+            self.isolation_deadline(service)
+                .filter(|_| service.is_primary)
         };
-        service.deadlines.isolate = isolate;
-        self.is_isolated = isolate.is_some_and(|at| now >= at);
+        service.deadlines.isolate = isolate_at;
+        self.is_isolated = isolate_at.is_some_and(|at| now >= at);
         service.status.isolated = self.is_isolated;
-        let is_waiting =
+        let service_keeps_running =
             self.phase == ServicePhase::Running && self.stop_urgency == StopUrgency::None;
-        if self.is_isolated && is_waiting && !stays_isolated {
-            let text = "neither the peer nor etcd answers, so the containers are off the network until one does";
-            service.status.set_state(AgentState::Waiting, text);
+        if self.is_isolated && service_keeps_running && !stays_isolated_without_record {
+            let status_text = "neither the peer nor etcd answers, so the containers are off the network until one does";
+            service.status.set_state(AgentState::Waiting, status_text);
         }
         let timeout = watchdog_timeout(&self.timing);
-        let machine = self
+        let primary_state_machine = self
             .state_machine
             .as_ref()
-            .filter(|m| service.primary && !m.is_confirming(now));
-        let Some(until) = machine.map(Agent::until) else {
+            .filter(|machine| service.is_primary && !machine.is_confirming(now));
+        let Some(lease_end) = primary_state_machine.map(Agent::until) else {
             self.stop_urgency = StopUrgency::None;
             service.clear_deadlines();
-            let needed = service.automatic().watchdog == Watchdog::Required
-                || service.operation() == Some(&Operation::Promote);
+            let watchdog_is_needed = service.automatic_settings().watchdog == Watchdog::Required
+                || service.current_operation() == Some(&Operation::Promote);
             service.use_watchdog(timeout, None);
-            service.deadlines.watchdog_timeout.take_if(|_| !needed);
+            service
+                .deadlines
+                .watchdog_timeout
+                .take_if(|_| !watchdog_is_needed);
             return;
         };
-        service.use_watchdog(timeout, Some(until));
+        service.use_watchdog(timeout, Some(lease_end));
         // A peer cannot take over until a whole lease after it was last connected to this Primary.
         // The containers need not be killed before that time, which lets a clean stop continue even
         // if the lease in etcd ends earlier.
-        let by_connection =
+        let lease_end_by_connection =
             self.all_peers_connected_at + self.timing.lease.saturating_sub(self.timing.margin);
         service.deadlines.silence = Some(match self.stop_urgency {
             StopUrgency::Now => Duration::ZERO,
-            _ => until
-                .max(by_connection)
+            _ => lease_end
+                .max(lease_end_by_connection)
                 .saturating_sub(CONTAINER_KILL_LEAD_TIME),
         });
-        let [is_isolated, is_killed] = service.enforced_deadlines();
-        if is_isolated && self.stop_urgency == StopUrgency::None {
+        let [isolation_is_enforced, kill_is_enforced] = service.enforced_deadlines();
+        if isolation_is_enforced && self.stop_urgency == StopUrgency::None {
             service.deadlines.silence = None;
         }
         // Lift the watchdog's reset if the containers are isolated, or if they are killed, I/O is
         // blocked and no `deactivate` hook has to run. No client gets an answer then, so a reset
         // would gain nothing. A store that cannot write is evicted if it does not stop.
-        let has_hook = service.resource.hooks.deactivate.is_some();
-        if is_isolated || (is_killed && service.is_io_blocked() && !has_hook) {
+        let has_deactivate_hook = service.resource.hooks.deactivate.is_some();
+        if isolation_is_enforced
+            || (kill_is_enforced && service.is_io_blocked() && !has_deactivate_hook)
+        {
             service.deadlines.reset = None;
         }
     }
@@ -123,12 +129,18 @@ impl EtcdEngine {
 /// The watchdog's timeout: the time left of a lease after two renewals have failed, or after DRBD
 /// has detected a lost connection, whichever takes longer.
 fn watchdog_timeout(config: &Config) -> Duration {
-    let renewals = 2 * (config.renew + config.patience);
-    let connection = config
+    let two_failed_renewals_time = 2 * (config.renew + config.patience);
+    let loss_detection_time = config
         .notices_loss
-        .map_or(Duration::ZERO, |loss| loss + READING_AGE_ALLOWANCE);
-    let left = config.lease.saturating_sub(config.margin);
-    Duration::from_secs(left.saturating_sub(renewals.max(connection)).as_secs())
+        .map_or(Duration::ZERO, |detection_time| {
+            detection_time + READING_AGE_ALLOWANCE
+        });
+    let lease_without_margin = config.lease.saturating_sub(config.margin);
+    Duration::from_secs(
+        lease_without_margin
+            .saturating_sub(two_failed_renewals_time.max(loss_detection_time))
+            .as_secs(),
+    )
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Answers DRBD's fence-peer handler, by recording the lost peer as outdated (rule 1).
+//! Answers DRBD's fence-peer handler, by recording the lost peer as outdated (rule 1 of
+//! `ha-arbiter`).
 //!
 //! DRBD resumes I/O when the handler answers `OUTDATED`, and this node then acknowledges writes
 //! that the peer lacks. That answer is therefore given only after etcd has confirmed that the peer
@@ -19,8 +20,8 @@ use crate::host::ClientId;
 use crate::supervisor::node::{Context, EtcdRequester};
 use crate::supervisor::service::Service;
 
-/// How long a call of the handler may keep sending requests to etcd. DRBD suspends all writes while
-/// its handler runs.
+/// How long a call of DRBD's fence-peer handler may keep sending requests to etcd. DRBD suspends
+/// all writes while its handler runs.
 const FENCE_HANDLER_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl EtcdEngine {
@@ -29,30 +30,30 @@ impl EtcdEngine {
         service: &mut Service,
         cx: &mut Context<'_>,
         client: ClientId,
-        peer: Option<IpAddr>,
+        peer_address: Option<IpAddr>,
     ) {
-        let Some(lost_peer) = self.identify_lost_peer(service, peer) else {
+        let Some(lost_peer) = self.identify_lost_peer(service, peer_address) else {
             return refuse_fence_handler_call(cx, client, "DRBD did not identify the peer".into());
         };
         let me = self.setup.me;
-        let has_data = self.view.clean.contains(me)
+        let local_replica_is_usable = self.drbd_view.clean.contains(me)
             && cx
                 .host
                 .announced(&service.name)
-                .is_none_or(|a| a.disks_usable);
-        match Helper::new(me, lost_peer, has_data) {
+                .is_none_or(|events| events.disks_usable);
+        match Helper::new(me, lost_peer, local_replica_is_usable) {
             Ok((helper, step)) => {
-                let handler = FenceHandlerCall {
+                let handler_call = FenceHandlerCall {
                     helper,
                     pending_first_step: Some(step),
                     lost_peer,
                     deadline: cx.now + FENCE_HANDLER_TIMEOUT,
                     peer_is_outdated: false,
                 };
-                if service.primary {
+                if service.is_primary {
                     self.note_lost_peer(service, cx);
                 }
-                self.fence_handlers.insert(client, handler);
+                self.fence_handler_calls.insert(client, handler_call);
                 self.start_waiting_fence_handlers(service, cx);
             }
             Err(why) => refuse_fence_handler_call(cx, client, why.to_string()),
@@ -62,23 +63,29 @@ impl EtcdEngine {
     /// Starts or refuses the calls of DRBD's fence-peer handler that wait for the decision whether
     /// the lost peer may be recorded as outdated.
     pub(super) fn start_waiting_fence_handlers(&mut self, service: &Service, cx: &mut Context<'_>) {
-        let waiting = self
-            .fence_handlers
+        let waiting_calls = self
+            .fence_handler_calls
             .iter()
-            .filter_map(|(client, handler)| Some((*client, handler.pending_first_step?)));
-        for (client, step) in waiting.collect::<Vec<_>>() {
-            let outdating = self.decide_whether_to_outdate_peer(service, cx);
-            if outdating == OutdatingDecision::Undecided {
+            .filter_map(|(client, handler_call)| Some((*client, handler_call.pending_first_step?)));
+        for (client, step) in waiting_calls.collect::<Vec<_>>() {
+            let outdating_decision = self.decide_whether_to_outdate_peer(service, cx);
+            if outdating_decision == OutdatingDecision::Undecided {
                 return;
             }
-            match (self.fence_handlers.remove(&client), outdating) {
+            match (self.fence_handler_calls.remove(&client), outdating_decision) {
                 (_, OutdatingDecision::Refused(why)) => refuse_fence_handler_call(cx, client, why),
-                (Some(handler), _) => {
-                    let handler = FenceHandlerCall {
+                (Some(handler_call), _) => {
+                    let handler_call = FenceHandlerCall {
                         pending_first_step: None,
-                        ..handler
+                        ..handler_call
                     };
-                    self.perform_fence_handler_step(service, cx, (client, handler), step, None);
+                    self.perform_fence_handler_step(
+                        service,
+                        cx,
+                        (client, handler_call),
+                        step,
+                        None,
+                    );
                 }
                 _ => {}
             }
@@ -92,16 +99,18 @@ impl EtcdEngine {
         client: ClientId,
         event: &Event<EtcdRequester>,
     ) {
-        if let Some(machine) = &mut self.state_machine {
-            machine.handled(&event.request, event.answer);
+        if let Some(state_machine) = &mut self.state_machine {
+            state_machine.handled(&event.request, event.answer);
         }
-        if let Some(handler) = self.fence_handlers.remove(&client) {
-            let step = handler.helper.handle_response(&event.request, event.answer);
+        if let Some(handler_call) = self.fence_handler_calls.remove(&client) {
+            let next_step = handler_call
+                .helper
+                .handle_response(&event.request, event.answer);
             self.perform_fence_handler_step(
                 service,
                 cx,
-                (client, handler),
-                step,
+                (client, handler_call),
+                next_step,
                 event.error.as_ref(),
             );
             self.answer_fence_handlers(cx);
@@ -112,12 +121,12 @@ impl EtcdEngine {
         &mut self,
         service: &Service,
         cx: &mut Context<'_>,
-        (client, mut handler): (ClientId, FenceHandlerCall),
+        (client, mut handler_call): (ClientId, FenceHandlerCall),
         step: Step,
         error: Option<&ha_arbiter::Error>,
     ) {
         match step {
-            Step::Ask(_) if cx.now > handler.deadline => {
+            Step::Ask(_) if cx.now > handler_call.deadline => {
                 return refuse_fence_handler_call(
                     cx,
                     client,
@@ -127,29 +136,34 @@ impl EtcdEngine {
             Step::Ask(request) => {
                 self.ask_etcd(service, cx, EtcdRequester::FenceHandler(client), request)
             }
-            Step::Outdated => handler.peer_is_outdated = true,
+            Step::Outdated => handler_call.peer_is_outdated = true,
             Step::Unfenced(why) => {
-                let detail = error.map_or(String::new(), |e| format!(" ({e})"));
-                return refuse_fence_handler_call(cx, client, format!("{}{detail}", why.meaning()));
+                let error_suffix = error.map_or(String::new(), |e| format!(" ({e})"));
+                return refuse_fence_handler_call(
+                    cx,
+                    client,
+                    format!("{}{error_suffix}", why.meaning()),
+                );
             }
         }
-        self.fence_handlers.insert(client, handler);
+        self.fence_handler_calls.insert(client, handler_call);
     }
 
     /// Answers `OUTDATED`, which lets DRBD resume I/O, to each call of the fence-peer handler whose
     /// peer is recorded as outdated. The answer is held back until the record's new revision is
     /// saved in the state directory, or `revision_save_deadline` has passed.
     pub(super) fn answer_fence_handlers(&mut self, cx: &mut Context<'_>) {
-        self.fence_handlers.retain(|client, handler| {
-            let done = handler.peer_is_outdated && cx.now >= self.revision_save_deadline;
-            if done {
+        self.fence_handler_calls.retain(|client, handler_call| {
+            let may_answer_outdated =
+                handler_call.peer_is_outdated && cx.now >= self.revision_save_deadline;
+            if may_answer_outdated {
                 self.may_outdate_peer_at = cx.now + WAIT_FOR_FENCE_HANDLER;
-                let peer = self
+                let lost_peer_name = self
                     .setup
                     .members
-                    .name(handler.lost_peer)
+                    .name(handler_call.lost_peer)
                     .unwrap_or_default();
-                let why = format!("{peer} is recorded as outdated");
+                let why = format!("{lost_peer_name} is recorded as outdated");
                 cx.host.respond(
                     *client,
                     AgentResponse::FencePeer {
@@ -158,14 +172,14 @@ impl EtcdEngine {
                     },
                 );
             }
-            !done
+            !may_answer_outdated
         });
     }
 
     /// Finds the lost peer by its address. With a single peer, DRBD passes no address.
     fn identify_lost_peer(&self, service: &Service, address: Option<IpAddr>) -> Option<Node> {
-        let name = match &service.peers[..] {
-            [only] => only,
+        let peer_name = match &service.peers[..] {
+            [only_peer] => only_peer,
             _ => {
                 service
                     .resource
@@ -175,7 +189,7 @@ impl EtcdEngine {
                     .0
             }
         };
-        self.setup.members.node(name)
+        self.setup.members.node(peer_name)
     }
 }
 

@@ -1,12 +1,14 @@
-//! When a store may use the fence device, which saves the wait for a failed owner's lease.
+//! Decides when a store may use the fence device. Fencing a failed owner saves the wait for that
+//! owner's lease to expire.
 //!
-//! That wait is safe by itself, so a node is powered off only where this can do no harm. This node
-//! must have taken the record, the former owner must be disconnected and silent in etcd, and this
-//! node must hold the fence lock in etcd. Otherwise two nodes could power each other off, or a
-//! healthy node could lose its other stores.
+//! Waiting for the lease is safe without fencing, so a node is powered off only where the power-off
+//! can do no harm. This node must have taken the record, the former owner must be disconnected and
+//! silent in etcd, and this node must hold the fence lock in etcd. Otherwise two nodes could power
+//! each other off, or a healthy node could lose its other stores.
 //!
 //! Evidence that a node is off is always passed to the state machine with the revision of the
-//! record that was read before it. With a later revision, the node may be active again.
+//! record that was read before the evidence was obtained. With a later revision, the node may be
+//! active again.
 
 use std::time::Duration;
 
@@ -27,23 +29,25 @@ impl EtcdEngine {
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
-        why: Option<Refused>,
+        refusal: Option<Refused>,
     ) {
-        if service.resource.fence == Fence::Operator || service.primary {
+        if service.resource.fence == Fence::Operator || service.is_primary {
             return;
         }
-        let Some(seen) = self.state_machine_record() else {
+        let Some(versioned_record) = self.state_machine_record() else {
             return;
         };
         cx.node
             .fencing
-            .note_record_revision(&service.name, seen.revision);
-        let Some((node, action)) = self.choose_power_action(service, cx, why, &seen) else {
+            .note_record_revision(&service.name, versioned_record.revision);
+        let Some((node, action)) =
+            self.choose_power_action(service, cx, refusal, &versioned_record)
+        else {
             return;
         };
         let (fencing, peer) = (&mut cx.node.fencing, self.node_name(node));
         if action != PowerAction::Test && fencing.is_confirmed_off(cx.now, peer, &service.name) {
-            self.record_off_evidence(node, seen.revision, OffEvidence::Fenced);
+            self.record_off_evidence(node, versioned_record.revision, OffEvidence::Fenced);
             service.schedule.invalidate_readings();
         } else {
             fencing.request_power_action(cx.now, peer, action, &service.name);
@@ -56,8 +60,8 @@ impl EtcdEngine {
         revision: Revision,
         evidence: OffEvidence,
     ) {
-        if let Some(machine) = &mut self.state_machine {
-            machine.proved_off(node, revision);
+        if let Some(state_machine) = &mut self.state_machine {
+            state_machine.proved_off(node, revision);
             (self.record_revision_when_peer_was_off, self.off_evidence) =
                 (Some(revision), Some(evidence));
         }
@@ -68,16 +72,24 @@ impl EtcdEngine {
     /// record before it answers clients again. The note may arrive after this node has taken the
     /// record.
     pub(super) fn accept_step_down_note(&mut self) {
-        let Some(seen) = self.state_machine_record() else {
+        let Some(versioned_record) = self.state_machine_record() else {
             return;
         };
-        let owner = Some(seen.record.owner).filter(|owner| *owner != self.setup.me);
-        let Some(former) = owner.or(self.former_owner_and_epoch.map(|(node, _)| node)) else {
+        let other_owner =
+            Some(versioned_record.record.owner).filter(|owner| *owner != self.setup.me);
+        let Some(former_owner) = other_owner.or(self.former_owner_and_epoch.map(|(node, _)| node))
+        else {
             return;
         };
-        let note = self.notes.nodes.get(self.node_name(former));
-        if note.is_some_and(|note| note.silent_at == Some(seen.revision.0)) {
-            self.record_off_evidence(former, seen.revision, OffEvidence::SteppedDown);
+        let former_owner_status = self.notes.member_statuses.get(self.node_name(former_owner));
+        if former_owner_status
+            .is_some_and(|status| status.silent_at == Some(versioned_record.revision.0))
+        {
+            self.record_off_evidence(
+                former_owner,
+                versioned_record.revision,
+                OffEvidence::SteppedDown,
+            );
         }
     }
 
@@ -95,82 +107,89 @@ impl EtcdEngine {
         &mut self,
         service: &Service,
         cx: &mut Context<'_>,
-        why: Option<Refused>,
-        seen: &VersionedRecord,
+        refusal: Option<Refused>,
+        versioned_record: &VersionedRecord,
     ) -> Option<(Node, PowerAction)> {
-        let (me, record) = (self.setup.me, seen.record);
-        if let Some(running) = self.view.primaries.iter().next() {
+        let (me, record) = (self.setup.me, versioned_record.record);
+        if let Some(primary_peer) = self.drbd_view.primaries.iter().next() {
             self.may_query_owner_power_at = cx.now
                 + self
                     .setup
                     .config
                     .grace
-                    .saturating_sub(service.automatic().grace);
-            return Some((running, PowerAction::Test));
+                    .saturating_sub(service.automatic_settings().grace);
+            return Some((primary_peer, PowerAction::Test));
         }
         #[cfg(test)]
         if crate::sim::regression::Regression::FencesAnyPeer.is_active()
-            && why == Some(Refused::MaySpeak)
+            && refusal == Some(Refused::MaySpeak)
         {
             return Some((
-                self.peers().but(self.view.connected).iter().next()?,
+                self.peers().but(self.drbd_view.connected).iter().next()?,
                 PowerAction::Fence,
             ));
         }
-        let proved = self.record_revision_when_peer_was_off == Some(seen.revision);
-        if proved
+        let has_off_evidence =
+            self.record_revision_when_peer_was_off == Some(versioned_record.revision);
+        if has_off_evidence
             || self.notes.disarmed.is_some()
-            || !record.current.among(self.view.clean).contains(me)
+            || !record.current.among(self.drbd_view.clean).contains(me)
         {
             return None;
         }
         if record.owner != me {
             // An owner that still has its lease may have lost only the replication link, so its
             // power state is queried, but it is not powered off.
-            let lost = matches!(why, Some(Refused::LeaseHeld | Refused::Grace))
-                && !self.view.connected.contains(record.owner)
-                && cx.now >= self.may_query_owner_power_at;
-            return lost.then_some((record.owner, PowerAction::ConfirmOff));
+            let should_query_owner_power =
+                matches!(refusal, Some(Refused::LeaseHeld | Refused::Grace))
+                    && !self.drbd_view.connected.contains(record.owner)
+                    && cx.now >= self.may_query_owner_power_at;
+            return should_query_owner_power.then_some((record.owner, PowerAction::ConfirmOff));
         }
-        let (former, _) = self
+        let (former_owner, _) = self
             .former_owner_and_epoch
             .filter(|(_, epoch)| *epoch == record.epoch)?;
-        (why == Some(Refused::MaySpeak) && self.may_fence(cx, former))
-            .then_some((former, PowerAction::Fence))
+        (refusal == Some(Refused::MaySpeak) && self.may_fence(cx, former_owner))
+            .then_some((former_owner, PowerAction::Fence))
     }
 
     /// Whether the former owner may be powered off: it is disconnected, has been silent in etcd for
     /// long enough, and this node holds the fence lock. Requests that lock once the other
     /// conditions hold.
-    pub(super) fn may_fence(&self, cx: &mut Context<'_>, former: Node) -> bool {
-        let name = self.node_name(former);
-        if self.view.connected.contains(former) || cx.node.connected_peers.contains(name) {
+    pub(super) fn may_fence(&self, cx: &mut Context<'_>, former_owner: Node) -> bool {
+        let former_owner_name = self.node_name(former_owner);
+        if self.drbd_view.connected.contains(former_owner)
+            || cx.node.connected_peers.contains(former_owner_name)
+        {
             return false;
         }
         // The former owner's silence in etcd counts only while this node itself reaches etcd, so an
         // outage of etcd restarts the wait before fencing.
-        let Some(reachable) = cx.session(self.setup.session).reachable_since() else {
+        let Some(etcd_reachable_since) = cx.etcd_session(self.setup.session).reachable_since()
+        else {
             return false;
         };
-        let sessions = cx.node.sessions.values();
-        let heard = sessions.filter_map(|session| session.heard(name));
-        if cx.now < heard.fold(reachable, Duration::max) + SILENCE_BEFORE_FENCING {
+        let sessions = cx.node.etcd_sessions.values();
+        let sign_of_life_times = sessions.filter_map(|session| session.heard(former_owner_name));
+        if cx.now
+            < sign_of_life_times.fold(etcd_reachable_since, Duration::max) + SILENCE_BEFORE_FENCING
+        {
             return false;
         }
         cx.node
             .fencing
             .request_fence_lock(cx.now, self.setup.session);
-        cx.session(self.setup.session).holds_fence_lock()
+        cx.etcd_session(self.setup.session).holds_fence_lock()
     }
 
     /// Records an operator's attestation as evidence that all disconnected peers are off.
     pub(super) fn accept_attestation(&mut self, service: &Service, text: &str) {
-        let Some(seen) = self.state_machine_record() else {
+        let Some(versioned_record) = self.state_machine_record() else {
             return;
         };
-        for node in self.peers().but(self.view.connected).iter() {
+        for node in self.peers().but(self.drbd_view.connected).iter() {
             tracing::warn!(resource = %service.name, "{} is attested to be off: {text}", self.node_name(node));
-            self.record_off_evidence(node, seen.revision, OffEvidence::Attested);
+            self.record_off_evidence(node, versioned_record.revision, OffEvidence::Attested);
         }
     }
 }

@@ -20,7 +20,8 @@ const NETWORK_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// peer itself. The handler is preferred because it needs no reconnect.
 pub(super) const WAIT_FOR_FENCE_HANDLER: Duration = Duration::from_secs(2);
 
-/// A running agent shows a sign of life in etcd within this time.
+/// A running agent writes to etcd at least once in this time, so a longer silence rules its node
+/// out as a target.
 const MAX_AGENT_SILENCE: Duration = Duration::from_secs(7);
 
 /// Whether this Primary may record a lost peer as outdated.
@@ -44,15 +45,15 @@ impl EtcdEngine {
     }
 
     pub(super) fn handle_lost_peer(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        if !self.view.frozen {
+        if !self.drbd_view.frozen {
             self.peer_lost_at
-                .take_if(|_| self.fence_handlers.is_empty());
+                .take_if(|_| self.fence_handler_calls.is_empty());
             return;
         }
         self.note_lost_peer(service, cx);
-        if service.operation() != Some(&Operation::Promote)
+        if service.current_operation() != Some(&Operation::Promote)
             && !self.resuming_io
-            && self.fence_handlers.is_empty()
+            && self.fence_handler_calls.is_empty()
             && cx
                 .node
                 .networks
@@ -60,7 +61,7 @@ impl EtcdEngine {
                 .is_some()
             && let Some(fault) = self.network_reason_to_yield(service, cx)
         {
-            self.own_fault = Some(Cause::new(CauseKind::Network, &fault).reason(cx.me()));
+            self.own_step_down_fault = Some(Cause::new(CauseKind::Network, &fault).reason(cx.me()));
             service.evict(cx, &fault);
         }
     }
@@ -70,13 +71,16 @@ impl EtcdEngine {
         service: &Service,
         cx: &Context<'_>,
     ) -> OutdatingDecision {
-        let is_unprobed = |at: Duration| {
-            cx.now < at + NETWORK_PROBE_TIMEOUT
-                && !cx.node.networks.probed_since(at, &service.networks)
+        let awaits_network_probe = |peer_lost_at: Duration| {
+            cx.now < peer_lost_at + NETWORK_PROBE_TIMEOUT
+                && !cx
+                    .node
+                    .networks
+                    .probed_since(peer_lost_at, &service.networks)
         };
         if service.is_evicting() {
             OutdatingDecision::Refused("this node gives the store up".into())
-        } else if self.peer_lost_at.is_some_and(is_unprobed) {
+        } else if self.peer_lost_at.is_some_and(awaits_network_probe) {
             OutdatingDecision::Undecided
         } else {
             self.network_reason_to_yield(service, cx)
@@ -91,12 +95,12 @@ impl EtcdEngine {
         service: &Service,
         cx: &Context<'_>,
     ) -> Option<String> {
-        let fault = cx
+        let network_fault = cx
             .node
             .networks
             .latest_probe_fault(cx.now, &service.networks)?;
-        let session = cx.node.sessions.get(&self.setup.session)?;
-        let is_better = |peer: &&String| {
+        let session = cx.node.etcd_sessions.get(&self.setup.session)?;
+        let is_better_target = |peer: &&String| {
             session
                 .heard(peer)
                 .is_some_and(|at| cx.now < at + MAX_AGENT_SILENCE)
@@ -107,12 +111,12 @@ impl EtcdEngine {
         let peer = service
             .peers
             .iter()
-            .find(is_better)
+            .find(is_better_target)
             .filter(|_| self.notes.disarmed.is_none())
             // Do not yield to the peer just after etcd has become reachable again. A network switch
             // may have been down, so this node's network probe and the peer's report may both be
             // out of date.
             .filter(|_| !self.etcd_reachability.etcd_has_just_recovered(cx.now))?;
-        Some(format!("{fault}, and that of {peer} works"))
+        Some(format!("{network_fault}, and that of {peer} works"))
     }
 }

@@ -15,24 +15,25 @@ use crate::supervisor::service::{Cause, CauseKind, Service};
 
 impl EtcdEngine {
     pub(super) fn read_notes(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        let session = cx.session(self.setup.session);
-        let version = session.notes_version(&service.name);
-        if std::mem::replace(&mut self.notes_version, version) != version {
-            self.notes = Notes::read(session.notes(&service.name));
+        let session = cx.etcd_session(self.setup.session);
+        let notes_version = session.notes_version(&service.name);
+        if std::mem::replace(&mut self.notes_version, notes_version) != notes_version {
+            self.notes = Notes::parse(session.notes(&service.name));
             self.accept_switchover_notes(service, cx);
             self.update_status_from_member_notes(service, cx.me());
         }
-        // A standby probes the links that the active node's containers use.
-        let mut members = self.notes.nodes.values();
-        if let Some(active) =
-            members.find(|it| it.serves && it.networks_up.is_some() && it.node != cx.me())
-            && !service.primary
+        // A standby has no running containers, so it probes the network links that the active
+        // node's containers use.
+        let mut members = self.notes.member_statuses.values();
+        if let Some(active_peer) = members
+            .find(|member| member.serves && member.networks_up.is_some() && member.node != cx.me())
+            && !service.is_primary
             && service
-                .links
+                .container_links
                 .as_ref()
-                .is_some_and(|links| *links != active.links)
+                .is_some_and(|links| *links != active_peer.links)
         {
-            service.set_container_links(active.links.clone());
+            service.set_container_links(active_peer.links.clone());
             cx.node.networks_changed = true;
         }
     }
@@ -59,10 +60,10 @@ impl EtcdEngine {
             // whether it is ready. Readings include that mode, so the answer must come from a new
             // reading.
             service.schedule.invalidate_readings();
-            self.state_dir_check.expire();
+            self.state_dir_check.expire_result();
             self.state_dir_check.is_fresh_or_rerun(service, cx);
             if readiness_question.preflight {
-                self.preflight_check.expire();
+                self.preflight_check.expire_result();
                 self.preflight_check.is_fresh_or_rerun(service, cx);
             }
         }
@@ -71,42 +72,54 @@ impl EtcdEngine {
     fn update_status_from_member_notes(&mut self, service: &mut Service, me: &str) {
         service.set_disarmed(self.notes.disarmed.as_ref());
         let status = &mut service.status;
-        let peers = || self.notes.nodes.values().filter(|member| member.node != me);
-        let differs = peers().filter(|peer| Some(&peer.placement) != status.placement.as_ref());
-        let differs: Vec<_> = differs.map(|peer| peer.node.clone()).collect();
-        if differs != status.differs && !differs.is_empty() {
+        let peer_statuses = || {
+            self.notes
+                .member_statuses
+                .values()
+                .filter(|member| member.node != me)
+        };
+        let peers_with_other_placement =
+            peer_statuses().filter(|peer| Some(&peer.placement) != status.placement.as_ref());
+        let peers_with_other_placement: Vec<_> = peers_with_other_placement
+            .map(|peer| peer.node.clone())
+            .collect();
+        if peers_with_other_placement != status.differs && !peers_with_other_placement.is_empty() {
             tracing::warn!(
                 resource = %service.name,
                 "the placement differs on {}: make the files identical except for [local], and \
                  run `failover reload {}` on every node",
-                differs.join(", "),
+                peers_with_other_placement.join(", "),
                 service.name
             );
         }
-        status.differs = differs;
-        let serving = self.notes.nodes.values().filter(|member| member.serves);
-        status.serving = serving.map(|member| member.node.clone()).collect();
+        status.differs = peers_with_other_placement;
+        let serving_members = self
+            .notes
+            .member_statuses
+            .values()
+            .filter(|member| member.serves);
+        status.serving = serving_members.map(|member| member.node.clone()).collect();
         if self.notes.switchover_reply.is_some() {
             status.heard.clone_from(&self.notes.switchover_reply);
         }
         // Keep the peer's fault when its note disappears, as it does when the peer is reset, so
         // that the failover can still name the fault.
-        let fault = peers()
+        let reported_peer_fault = peer_statuses()
             .find_map(|peer| peer.fault.clone())
             .filter(|_| self.phase == ServicePhase::Stopped);
-        if fault.is_some() || peers().any(|peer| peer.serves) {
-            self.peer_fault = fault;
+        if reported_peer_fault.is_some() || peer_statuses().any(|peer| peer.serves) {
+            self.peer_step_down_fault = reported_peer_fault;
         }
     }
 
-    /// Why this node must not become active.
+    /// Returns the reason why this node must not become active, or `None` if it may.
     pub(super) fn why_must_not_become_active(
         &self,
         service: &Service,
         cx: &Context<'_>,
     ) -> Option<String> {
         // An owner restarts its own service even while disarmed.
-        let disarmed = self.notes.disarmed.as_ref().filter(|_| !self.is_owner());
+        let disarmed_note = self.notes.disarmed.as_ref().filter(|_| !self.is_owner());
         service
             .why_unavailable(cx)
             .or_else(|| {
@@ -114,11 +127,11 @@ impl EtcdEngine {
                     .is_evicting()
                     .then(|| "the store was evicted from it".to_owned())
             })
-            .or_else(|| disarmed.map(|disarmed| disarmed.line()))
+            .or_else(|| disarmed_note.map(|note| note.line()))
             .or_else(|| self.network_reason_to_yield(service, cx))
     }
 
-    /// Publishes this node's status when it changes.
+    /// Writes this node's [`MemberStatus`] to its note in etcd, if the status has changed.
     pub(super) fn publish_member_status(&mut self, service: &Service, cx: &mut Context<'_>) {
         if self.notes_version > 0
             && !self.notes.is_disarmed_as(Mode::Ignore)
@@ -129,70 +142,78 @@ impl EtcdEngine {
         if self.state_dir_check.error.is_some() {
             self.state_dir_check.is_fresh_or_rerun(service, cx);
         }
-        self.preflight_check.error.take_if(|_| service.primary);
+        self.preflight_check.error.take_if(|_| service.is_primary);
         if self.preflight_check.error.is_some() {
             self.preflight_check.is_fresh_or_rerun(service, cx);
         }
-        let is_leaving = service.forced_recovery_active || service.is_evicting();
-        let serves = self.phase == ServicePhase::Running && service.is_idle() && !is_leaving;
-        if !self.is_switching()
-            && (serves || service.status.serving.iter().any(|node| node != cx.me()))
+        let is_giving_store_up = service.forced_recovery_active || service.is_evicting();
+        let service_is_fully_started =
+            self.phase == ServicePhase::Running && service.is_idle() && !is_giving_store_up;
+        if !self.has_pending_switchover()
+            && (service_is_fully_started
+                || service.status.serving.iter().any(|node| node != cx.me()))
         {
-            self.own_fault = None;
+            self.own_step_down_fault = None;
         }
-        self.network_up = cx.node.networks.all_networks_up(cx.now, &service.networks);
-        self.networks = cx.node.networks.states(cx.now, &service.networks);
+        self.client_networks_up = cx.node.networks.all_networks_up(cx.now, &service.networks);
+        self.client_network_states = cx.node.networks.interface_states(cx.now, &service.networks);
         let client_lease = self.client_lease_to_publish(service);
-        let why_not = || {
-            let blocked = service.flap_guard.pause_reason(cx.now).map(str::to_owned);
-            blocked
+        let reason_not_to_start = || {
+            let start_pause_reason = service.flap_guard.pause_reason(cx.now).map(str::to_owned);
+            start_pause_reason
                 .or_else(|| self.why_must_not_become_active(service, cx))
                 .or_else(|| self.state_dir_check.error.clone())
                 .or_else(|| service.disk_fault.clone())
         };
-        let gone =
-            service.exiting && !service.primary && cx.node.stop_reason != Some(StopReason::Restart);
-        let member = (!gone).then(|| MemberStatus {
+        let withdraws_member_status = service.agent_is_exiting
+            && !service.is_primary
+            && cx.node.stop_reason != Some(StopReason::Restart);
+        let member_status = (!withdraws_member_status).then(|| MemberStatus {
             node: cx.me().to_owned(),
             machine: self.setup.machine.clone(),
             placement: service.status.placement.clone().unwrap_or_default(),
-            serves,
-            why_not: if service.primary && !service.is_evicting() {
+            serves: service_is_fully_started,
+            why_not: if service.is_primary && !service.is_evicting() {
                 None
             } else {
-                why_not()
+                reason_not_to_start()
             },
             answers: match &self.published_member_status {
                 Some(published_member_status)
-                    if self.state_dir_check.running || self.preflight_check.running =>
+                    if self.state_dir_check.job_is_running
+                        || self.preflight_check.job_is_running =>
                 {
                     published_member_status.answers.clone()
                 }
                 _ => self.last_readiness_question_id.clone(),
             },
-            network_up: Some(self.network_up),
-            networks_up: Some(self.networks.up.clone()),
-            links: service.links.clone().filter(|_| serves).unwrap_or_default(),
-            fault: self.own_fault.clone(),
+            network_up: Some(self.client_networks_up),
+            networks_up: Some(self.client_network_states.up_interfaces.clone()),
+            links: service
+                .container_links
+                .clone()
+                .filter(|_| service_is_fully_started)
+                .unwrap_or_default(),
+            fault: self.own_step_down_fault.clone(),
             obstacle: self.preflight_check.error.clone(),
             silent_at: self
                 .record
                 .filter(|_| self.announces_step_down)
-                .map(|seen| seen.revision.0),
-            client_lease_ms: client_lease.and_then(|it| it.as_millis().try_into().ok()),
+                .map(|versioned| versioned.revision.0),
+            client_lease_ms: client_lease.and_then(|lease| lease.as_millis().try_into().ok()),
         });
         if client_lease.is_some() {
-            cx.session(self.setup.session).show_renewals();
+            cx.etcd_session(self.setup.session).show_renewals();
         }
-        if member != self.published_member_status {
+        if member_status != self.published_member_status {
             self.write_note(
                 service,
                 cx,
                 &MemberStatus::note_name(cx.me()),
-                member.as_ref(),
+                member_status.as_ref(),
                 Lifetime::Node,
             );
-            self.published_member_status = member;
+            self.published_member_status = member_status;
         }
     }
 
@@ -200,9 +221,9 @@ impl EtcdEngine {
         &self,
         service: &Service,
         cx: &mut Context<'_>,
-        failed: &FailedNodes,
+        failed_nodes: &FailedNodes,
     ) {
-        let note = Some(failed).filter(|failed| !failed.is_empty());
+        let note = Some(failed_nodes).filter(|nodes| !nodes.is_empty());
         self.write_note(
             service,
             cx,
@@ -220,8 +241,12 @@ impl EtcdEngine {
         value: Option<&impl Serialize>,
         lifetime: Lifetime,
     ) {
-        let text = value.map(|value| serde_json::to_string(value).expect("notes serialize"));
-        cx.session(self.setup.session)
-            .set_note(&service.name, name, text.as_deref(), lifetime);
+        let note_json = value.map(|value| serde_json::to_string(value).expect("notes serialize"));
+        cx.etcd_session(self.setup.session).set_note(
+            &service.name,
+            name,
+            note_json.as_deref(),
+            lifetime,
+        );
     }
 }

@@ -27,12 +27,14 @@ pub(super) const FAILED_NODES_NOTE: &str = "unwell";
 /// Each node publishes its [`MemberStatus`] in a note named `node-NAME`.
 const NODE_NOTE_PREFIX: &str = "node-";
 
-/// An unanswered request expires, so that no switchover begins after its client has given up.
+/// How long a switchover request stays in etcd. The request expires so that no switchover begins
+/// after its client has given up.
 pub(super) const SWITCHOVER_REQUEST_TTL: Duration = Duration::from_secs(15);
-/// How long the answer to a switchover request can be read.
+/// How long the reply to a switchover request stays in etcd.
 pub(super) const SWITCHOVER_REPLY_TTL: Duration = Duration::from_secs(60);
 
-/// A switchover request, made on any node.
+/// A request for a switchover. A node that is not the owner passes the request to the owner through
+/// etcd.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SwitchoverRequest {
     pub(super) id: String,
@@ -60,9 +62,9 @@ pub(super) struct MemberStatus {
     pub(super) machine: Option<String>,
     /// The digest of the node's placement.
     pub(super) placement: String,
-    /// The service is fully started on the node.
+    /// Whether the service is fully started on the node.
     pub(super) serves: bool,
-    /// Why the node would not start the store.
+    /// The reason why the node would refuse to start the store, or `None` if it is ready.
     pub(super) why_not: Option<String>,
     /// The id of the last [`ReadinessQuestion`] that this status answers.
     pub(super) answers: Option<String>,
@@ -85,8 +87,8 @@ pub(super) struct MemberStatus {
     /// The revision of the record at which the node has stepped down and no longer answers clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) silent_at: Option<u64>,
-    /// The node's promise to be off the network this long after its last renewal or DRBD
-    /// connection.
+    /// The node's client lease: the node promises that its containers are off the network this many
+    /// milliseconds after its last lease renewal or DRBD connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) client_lease_ms: Option<u64>,
 }
@@ -97,21 +99,22 @@ impl MemberStatus {
     }
 }
 
-/// What is kept of the last record after its deletion.
+/// The part of the ownership record that stays in etcd, in the `forgotten` note, after the record
+/// is deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct DeletedRecord {
     /// The nodes that had every acknowledged write.
     pub(super) current: Vec<String>,
 }
 
-/// All notes about a resource.
+/// The parsed notes that etcd holds for one resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Notes {
     pub(super) disarmed: Option<Disarmed>,
     pub(super) switchover_request: Option<SwitchoverRequest>,
     pub(super) switchover_reply: Option<SwitchoverReply>,
     pub(super) readiness_question: Option<ReadinessQuestion>,
-    pub(super) nodes: BTreeMap<String, MemberStatus>,
+    pub(super) member_statuses: BTreeMap<String, MemberStatus>,
     /// The nodes on which a container has exhausted its restarts, each with the reason.
     pub(super) failed_nodes: BTreeMap<String, String>,
     pub(super) deleted_record: Option<DeletedRecord>,
@@ -121,34 +124,43 @@ pub(super) struct Notes {
 }
 
 impl Notes {
-    pub(super) fn read(all: &BTreeMap<String, Note>) -> Self {
+    pub(super) fn parse(notes_by_name: &BTreeMap<String, Note>) -> Self {
         Notes {
-            deleted_record_note_revision: all.get(FORGOTTEN).map_or(0, |note| note.revision),
-            ..Notes::from_texts(all.iter().map(|(name, note)| (&**name, &*note.text)))
+            deleted_record_note_revision: notes_by_name
+                .get(FORGOTTEN)
+                .map_or(0, |note| note.revision),
+            ..Notes::from_texts(
+                notes_by_name
+                    .iter()
+                    .map(|(name, note)| (&**name, &*note.text)),
+            )
         }
     }
 
-    fn from_texts<'a>(all: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+    fn from_texts<'a>(names_and_texts: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
         fn parse_note<T: DeserializeOwned>(text: &str) -> Option<T> {
             serde_json::from_str(text).ok()
         }
         // A `disarmed` note that cannot be parsed may come from a later version, and counts as
         // `freeze` to be safe.
-        let unclear = Disarmed::unclear;
+        let freeze_for_unreadable_note = Disarmed::unclear;
         let mut notes = Notes::default();
-        for (name, text) in all {
+        for (name, text) in names_and_texts {
             match name {
-                DISARMED_NOTE => notes.disarmed = Some(parse_note(text).unwrap_or_else(unclear)),
+                DISARMED_NOTE => {
+                    notes.disarmed =
+                        Some(parse_note(text).unwrap_or_else(freeze_for_unreadable_note))
+                }
                 SWITCHOVER_REQUEST_NOTE => notes.switchover_request = parse_note(text),
                 SWITCHOVER_REPLY_NOTE => notes.switchover_reply = parse_note(text),
                 READINESS_QUESTION_NOTE => notes.readiness_question = parse_note(text),
                 FORGOTTEN => notes.deleted_record = parse_note(text),
                 FAILED_NODES_NOTE => notes.failed_nodes = parse_note(text).unwrap_or_default(),
                 _ if name.starts_with(NODE_NOTE_PREFIX) => {
-                    let member = parse_note::<MemberStatus>(text);
+                    let member_status = parse_note::<MemberStatus>(text);
                     notes
-                        .nodes
-                        .extend(member.map(|member| (member.node.clone(), member)));
+                        .member_statuses
+                        .extend(member_status.map(|member| (member.node.clone(), member)));
                 }
                 _ => {}
             }
@@ -157,7 +169,9 @@ impl Notes {
     }
 
     pub(super) fn is_disarmed_as(&self, mode: Mode) -> bool {
-        self.disarmed.as_ref().is_some_and(|d| d.mode == mode)
+        self.disarmed
+            .as_ref()
+            .is_some_and(|disarmed| disarmed.mode == mode)
     }
 }
 
@@ -190,6 +204,6 @@ mod tests {
         };
         let text = serde_json::to_string(&node).unwrap();
         let read = read(&MemberStatus::note_name("node1"), &text);
-        assert_eq!(read.nodes["node1"], node);
+        assert_eq!(read.member_statuses["node1"], node);
     }
 }

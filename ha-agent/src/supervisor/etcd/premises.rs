@@ -31,40 +31,40 @@ impl EtcdEngine {
             self.fence_setup_due_at = Duration::MAX;
             service.submit(cx, StoreJob::ReadFenceSetup);
         }
-        let name = &service.name;
-        let foreign = cx.node.foreign_helper.as_ref();
-        let foreign =
-            foreign.filter(|path| !(path.ends_with("drbdadm") && self.setup.fence.calls_helper));
-        let no_failover = "there is no automatic failover from this node";
-        let unsafe_setting = match (kernel::write_loss_risk(drbd), foreign) {
+        let resource_name = &service.name;
+        let foreign_helper = cx.node.foreign_helper.as_ref();
+        let foreign_helper = foreign_helper
+            .filter(|path| !(path.ends_with("drbdadm") && self.setup.fence.calls_helper));
+        let no_failover_text = "there is no automatic failover from this node";
+        let unsafe_setting_text = match (kernel::write_loss_risk(drbd), foreign_helper) {
             (Some(problem), _) => {
-                Some(kernel::explain_setting_problem(name, &problem, no_failover))
+                Some(kernel::explain_setting_problem(resource_name, &problem, no_failover_text))
             }
             (None, Some(helper)) => Some(format!(
-                "the DRBD module calls {} instead of drbd-helper, so {no_failover}. Remove `usermode_helper` from the \
-                 placement and run `failover adopt {name}`, or keep drbdadm and make drbd-helper its fence-peer handler",
+                "the DRBD module calls {} instead of drbd-helper, so {no_failover_text}. Remove `usermode_helper` from the \
+                 placement and run `failover adopt {resource_name}`, or keep drbdadm and make drbd-helper its fence-peer handler",
                 helper.display()
             )),
             (None, None) => self.setup.fence.handler_decides.then(|| {
                 format!(
-                    "it was handed back, and the fence-peer handler of drbd.conf decides, so {no_failover}. Run \
-                     `failover adopt {name}`"
+                    "it was handed back, and the fence-peer handler of drbd.conf decides, so {no_failover_text}. Run \
+                     `failover adopt {resource_name}`"
                 )
             }),
         };
-        self.may_lose_writes = unsafe_setting.is_some();
-        let weak_connection = if drbd.two_primaries {
+        self.may_lose_writes = unsafe_setting_text.is_some();
+        let why_connection_cannot_renew = if drbd.two_primaries {
             "the kernel allows two Primaries"
         } else {
             "the kernel's ping-int and ping-timeout are too long for the lease"
         };
-        let needs_etcd =
+        let lease_renewal_needs_etcd =
             self.setup.config.notices_loss.is_some() && self.timing.notices_loss.is_none();
-        service.status.unprotected = unsafe_setting.or_else(|| {
-            needs_etcd.then(|| {
+        service.status.unprotected = unsafe_setting_text.or_else(|| {
+            lease_renewal_needs_etcd.then(|| {
                 kernel::explain_setting_problem(
-                    name,
-                    weak_connection,
+                    resource_name,
+                    why_connection_cannot_renew,
                     "the service stops when etcd is unreachable",
                 )
             })
@@ -78,11 +78,11 @@ impl EtcdEngine {
         result: JobResult,
     ) {
         self.fence_setup_due_at = next_multiple(now, FENCE_SETUP_READ_INTERVAL);
-        let Ok(Output::FenceSetup(fence)) = result else {
+        let Ok(Output::FenceSetup(fence_setup)) = result else {
             return;
         };
         self.fence_setup_read_at = now;
-        if std::mem::replace(&mut self.setup.fence, fence) != fence {
+        if std::mem::replace(&mut self.setup.fence, fence_setup) != fence_setup {
             service.schedule.wake();
         }
     }
@@ -98,12 +98,12 @@ impl EtcdEngine {
 /// marker when the disk has all writes again.
 pub(super) fn update_disk_marker(service: &mut Service, cx: &mut Context<'_>, drbd: &Drbd) {
     let marker = &service.disk_marker;
-    let has_copy = drbd.copies().any(|(_, peer)| peer.is_up_to_date());
-    let is_lost = drbd
+    let has_up_to_date_peer = drbd.copies().any(|(_, peer)| peer.is_up_to_date());
+    let local_disk_is_lost = drbd
         .volumes
         .values()
-        .any(|v| matches!(v.disk, Disk::Diskless | Disk::Failed | Disk::Detaching));
-    let is_set =
-        (is_lost && has_copy) || (marker.is_set && (marker.detaching || !drbd.has_newest_data()));
-    service.set_disk_marker(cx, is_set);
+        .any(|volume| matches!(volume.disk, Disk::Diskless | Disk::Failed | Disk::Detaching));
+    let disk_has_missed_writes = (local_disk_is_lost && has_up_to_date_peer)
+        || (marker.is_set && (marker.detach_is_pending || !drbd.has_newest_data()));
+    service.set_disk_marker(cx, disk_has_missed_writes);
 }

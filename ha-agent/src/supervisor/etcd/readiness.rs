@@ -15,10 +15,10 @@ const PREFLIGHT_VALIDITY: Duration = Duration::from_secs(30);
 /// A check that runs as a job, with its last result cached for a limited time.
 pub(super) struct CachedCheck {
     pub(super) error: Option<String>,
-    pub(super) running: bool,
+    pub(super) job_is_running: bool,
     job: StoreJob,
-    validity: Duration,
-    valid_until: Duration,
+    result_validity: Duration,
+    result_valid_until: Duration,
 }
 
 impl CachedCheck {
@@ -35,21 +35,21 @@ impl CachedCheck {
     fn new(job: StoreJob, validity: Duration) -> Self {
         CachedCheck {
             error: None,
-            running: false,
+            job_is_running: false,
             job,
-            validity,
-            valid_until: Duration::ZERO,
+            result_validity: validity,
+            result_valid_until: Duration::ZERO,
         }
     }
 
-    /// Returns whether the cached result in `error` is still valid. If it is not, begins a new
-    /// check.
+    /// Returns whether the cached result in `error` is still valid. If the result has expired,
+    /// begins a new check.
     pub(super) fn is_fresh_or_rerun(&mut self, service: &Service, cx: &mut Context<'_>) -> bool {
-        let recent = cx.now < self.valid_until;
-        if !recent && !std::mem::replace(&mut self.running, true) {
+        let result_is_fresh = cx.now < self.result_valid_until;
+        if !result_is_fresh && !std::mem::replace(&mut self.job_is_running, true) {
             service.submit(cx, self.job.clone());
         }
-        recent
+        result_is_fresh
     }
 
     pub(super) fn check_ended(&mut self, now: Duration, result: JobResult) {
@@ -59,10 +59,10 @@ impl CachedCheck {
             (Ok(_), _) | (Err(_), StoreJob::Preflight) => None,
             (Err(failure), _) => Some(failure.why),
         };
-        (self.running, self.valid_until) = (false, now + self.validity);
+        (self.job_is_running, self.result_valid_until) = (false, now + self.result_validity);
     }
 
-    pub(super) fn expire(&mut self) {
-        self.valid_until = Duration::ZERO;
+    pub(super) fn expire_result(&mut self) {
+        self.result_valid_until = Duration::ZERO;
     }
 }

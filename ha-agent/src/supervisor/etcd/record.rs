@@ -5,7 +5,7 @@
 //! acknowledged writes.
 //!
 //! Each new revision that the state machine sees invalidates the earlier readings of DRBD, because
-//! rule 4 needs a reading that began after the record was read.
+//! rule 4 of `ha-arbiter` needs a reading that began after the record was read.
 //!
 //! When the record is deleted, the manual commands are told whether this node had all acknowledged
 //! writes. Without that, a manual takeover could start on a stale replica unnoticed.
@@ -29,7 +29,8 @@ use crate::supervisor::service::Service;
 /// backup.
 const REVISION_SAVE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How often the notes are read while a peer's answer is awaited.
+/// How often the notes in etcd are read while a switchover waits for its target to say whether it
+/// can start the store.
 const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl EtcdEngine {
@@ -46,10 +47,13 @@ impl EtcdEngine {
         }
         self.next_request_at = Duration::MAX;
         if self.setup.abandoned {
-            cx.session(self.setup.session)
-                .discard(now, &service.name, EtcdRequester::Discard);
+            cx.etcd_session(self.setup.session).discard(
+                now,
+                &service.name,
+                EtcdRequester::DiscardAbandonedRecord,
+            );
         } else {
-            self.ask_etcd(service, cx, EtcdRequester::Store(now), request);
+            self.ask_etcd(service, cx, EtcdRequester::Engine(now), request);
         }
     }
 
@@ -60,45 +64,50 @@ impl EtcdEngine {
         event: &Event<EtcdRequester>,
     ) {
         service.schedule.wake();
-        // A compare-and-swap that lost against another node is no error: it shows that etcd works.
-        let error = event
+        // A compare-and-swap that lost against another node is not reported as an error, because
+        // the answer shows that etcd works.
+        let etcd_error = event
             .error
             .as_ref()
             .filter(|_| event.answer != Answer::Lost)
-            .or(cx.session(self.setup.session).lease_refusal());
-        let error = error.map(ToString::to_string);
-        match &error {
-            _ if error == service.status.engine => {}
+            .or(cx.etcd_session(self.setup.session).lease_refusal());
+        let etcd_error = etcd_error.map(ToString::to_string);
+        match &etcd_error {
+            _ if etcd_error == service.status.engine => {}
             Some(why) => warn!(resource = %service.name, "{why}"),
             None => info!(resource = %service.name, "etcd is reachable again"),
         }
-        service.status.engine = error;
+        service.status.engine = etcd_error;
         if event.answer != Answer::Silent {
             self.etcd_reachability.note_answer(cx.now, &self.timing);
         }
         self.reread_etcd_after_takeover(service, cx, event.answer);
         match event.answer {
-            Answer::Seen(Some(seen)) | Answer::Acquired(seen, _) => self.set_record(service, seen),
+            Answer::Seen(Some(versioned_record)) | Answer::Acquired(versioned_record, _) => {
+                self.set_record(service, versioned_record)
+            }
             Answer::Seen(None) => self.etcd_has_no_record = true,
             Answer::Lost => self.etcd_has_no_record = false,
             _ => {}
         }
-        let before = self.state_machine_record().map(|seen| seen.revision);
-        if let EtcdRequester::Machine(incarnation, ticket) = event.tag {
+        let previous_revision = self
+            .state_machine_record()
+            .map(|versioned| versioned.revision);
+        if let EtcdRequester::StateMachine(incarnation, ticket) = event.tag {
             cx.host.crash_point("heard", request_name(&event.request));
-            if let Some(machine) = self
+            if let Some(state_machine) = self
                 .state_machine
                 .as_mut()
-                .filter(|_| incarnation == self.incarnation)
+                .filter(|_| incarnation == self.state_machine_incarnation)
             {
-                machine.handle_response(cx.now, ticket, event.answer);
+                state_machine.handle_response(cx.now, ticket, event.answer);
             }
         } else {
             self.handle_answer_to_engine_request(service, cx, event);
         }
         if self
             .state_machine_record()
-            .is_some_and(|seen| Some(seen.revision) != before)
+            .is_some_and(|versioned| Some(versioned.revision) != previous_revision)
         {
             service.schedule.invalidate_readings();
         }
@@ -110,20 +119,20 @@ impl EtcdEngine {
         cx: &mut Context<'_>,
         event: &Event<EtcdRequester>,
     ) {
-        let interval = match self.switchover {
-            Switchover::Asking { .. } => READINESS_POLL_INTERVAL,
+        let read_interval = match self.switchover {
+            Switchover::AskingTarget { .. } => READINESS_POLL_INTERVAL,
             _ => self.setup.config.renew,
         };
-        self.next_request_at = next_multiple(cx.now, interval);
+        self.next_request_at = next_multiple(cx.now, read_interval);
         match (event.tag, event.answer) {
-            (EtcdRequester::Discard, Answer::Seen(None)) => {
+            (EtcdRequester::DiscardAbandonedRecord, Answer::Seen(None)) => {
                 self.setup.abandoned = false;
                 service.submit(cx, StoreJob::Save(StateFile::ClearAbandoned));
             }
             _ if self.state_machine.is_some() => {}
-            (EtcdRequester::Store(sent), Answer::Acquired(..)) => {
+            (EtcdRequester::Engine(request_sent_at), Answer::Acquired(..)) => {
                 info!(resource = %service.name, "automatic failover is enabled");
-                self.start_state_machine(sent);
+                self.start_state_machine(request_sent_at);
             }
             (_, Answer::Seen(Some(_))) => {
                 self.start_state_machine(Duration::ZERO);
@@ -132,16 +141,16 @@ impl EtcdEngine {
         }
     }
 
-    fn set_record(&mut self, service: &mut Service, seen: VersionedRecord) {
+    fn set_record(&mut self, service: &mut Service, versioned_record: VersionedRecord) {
         self.etcd_has_no_record = false;
         if self
             .record
-            .is_some_and(|known| known.revision >= seen.revision)
+            .is_some_and(|previous| previous.revision >= versioned_record.revision)
         {
             return;
         }
-        self.record = Some(seen);
-        let (status, record) = (&mut service.status, seen.record);
+        self.record = Some(versioned_record);
+        let (status, record) = (&mut service.status, versioned_record.record);
         (status.owner, status.epoch) = (
             Some(self.node_name(record.owner).to_owned()),
             Some(record.epoch),
@@ -153,24 +162,29 @@ impl EtcdEngine {
             .collect();
     }
 
-    /// Saves the record's revision if it is new.
+    /// Saves the record's revision in the state directory, if it is newer than the saved revision
+    /// or the last save has failed.
     pub(super) fn save_record_revision(
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
         answer: Answer,
     ) {
-        let exists = matches!(answer, Answer::Seen(Some(_)) | Answer::Acquired(..));
-        let known = cx.session(self.setup.session).known(&service.name);
-        let Some(known) = known.filter(|known| exists || known.restored) else {
+        let record_exists = matches!(answer, Answer::Seen(Some(_)) | Answer::Acquired(..));
+        let known_revisions = cx.etcd_session(self.setup.session).known(&service.name);
+        let Some(known_revisions) = known_revisions.filter(|known| record_exists || known.restored)
+        else {
             return;
         };
-        let is_new =
-            |saved: Known| known.record > saved.record || (known.restored && !saved.restored);
-        if std::mem::take(&mut self.revision_save_failed) || self.setup.known.is_none_or(is_new) {
+        let is_newer_than_saved = |saved: Known| {
+            known_revisions.record > saved.record || (known_revisions.restored && !saved.restored)
+        };
+        if std::mem::take(&mut self.revision_save_failed)
+            || self.setup.known.is_none_or(is_newer_than_saved)
+        {
             (self.setup.known, self.revision_save_deadline) =
-                (Some(known), cx.now + REVISION_SAVE_TIMEOUT);
-            service.submit(cx, StoreJob::Save(StateFile::Known(known)));
+                (Some(known_revisions), cx.now + REVISION_SAVE_TIMEOUT);
+            service.submit(cx, StoreJob::Save(StateFile::Known(known_revisions)));
         }
     }
 
@@ -181,7 +195,7 @@ impl EtcdEngine {
         result: JobResult,
     ) {
         match file {
-            StateFile::Known(known) if self.setup.known == Some(known) => {
+            StateFile::Known(saved_revisions) if self.setup.known == Some(saved_revisions) => {
                 self.revision_save_deadline = Duration::ZERO;
                 self.revision_save_failed = result.is_err();
                 service.schedule.wake();
@@ -213,22 +227,23 @@ impl EtcdEngine {
         if !self.etcd_has_no_record {
             return self.read_record_when_due(service, cx);
         }
-        let active = service.primary && self.ledger_says_active;
-        self.phase = if active {
+        let is_active_here = service.is_primary && self.ledger_says_active;
+        self.phase = if is_active_here {
             ServicePhase::Running
         } else {
             ServicePhase::Stopped
         };
         let config = &self.setup.config;
-        if active && config.nodes.is_within(self.view.clean) && !self.in_manual_mode() {
-            let first = Swap::first(self.setup.me, config.nodes, config.lease);
-            return self.ask_etcd_when_due(service, cx, Request::Acquire(first));
+        if is_active_here && config.nodes.is_within(self.drbd_view.clean) && !self.in_manual_mode()
+        {
+            let first_record_swap = Swap::first(self.setup.me, config.nodes, config.lease);
+            return self.ask_etcd_when_due(service, cx, Request::Acquire(first_record_swap));
         }
         self.read_record_when_due(service, cx);
         if self.setup.known.is_some() {
             self.enter_manual_mode(service, cx, None);
         }
-        let why = match (&self.manual_mode_entry_error, drbd.primary_peer()) {
+        let why_no_record = match (&self.manual_mode_entry_error, drbd.primary_peer()) {
             (Some(error), _) => error.clone(),
             _ if self.may_lose_writes => "DRBD's settings in the kernel are unsafe".to_owned(),
             (_, Some(node)) => format!(
@@ -237,9 +252,10 @@ impl EtcdEngine {
             ),
             (_, None) => "waiting until a node is active and all replicas are in sync".to_owned(),
         };
-        service
-            .status
-            .set_state(AgentState::NoRecord, format!("not managed yet: {why}"));
+        service.status.set_state(
+            AgentState::NoRecord,
+            format!("not managed yet: {why_no_record}"),
+        );
     }
 
     /// Whether the cluster is disarmed with `ignore` and the record is deleted. While the record
@@ -250,21 +266,22 @@ impl EtcdEngine {
 
     pub(super) fn step_in_manual_mode(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         self.forget_record(service);
-        service.flap_guard.resume();
+        service.flap_guard.reset_pause_and_counts();
         self.read_record_when_due(service, cx);
         // This marker identifies the record's deletion, so that manual mode is entered only once
         // for each deletion. It is the revision of the `forgotten` note that the deletion leaves in
         // etcd, because this node may never have seen the record itself.
-        let marker = Some(self.notes.deleted_record_note_revision.to_string());
-        let text = if self.setup.manual_marker == marker && self.setup.known.is_none() {
-            self.notes.disarmed.as_ref().map(Disarmed::line)
-        } else {
-            self.enter_manual_mode(service, cx, marker);
-            self.manual_mode_entry_error.clone()
-        };
+        let deletion_marker = Some(self.notes.deleted_record_note_revision.to_string());
+        let status_text =
+            if self.setup.manual_marker == deletion_marker && self.setup.known.is_none() {
+                self.notes.disarmed.as_ref().map(Disarmed::line)
+            } else {
+                self.enter_manual_mode(service, cx, deletion_marker);
+                self.manual_mode_entry_error.clone()
+            };
         service.status.set_state(
             AgentState::Manual,
-            text.unwrap_or_else(|| "entering manual mode".into()),
+            status_text.unwrap_or_else(|| "entering manual mode".into()),
         );
     }
 
@@ -275,19 +292,23 @@ impl EtcdEngine {
         &mut self,
         service: &Service,
         cx: &mut Context<'_>,
-        marker: Option<String>,
+        deletion_marker: Option<String>,
     ) {
         if !std::mem::replace(&mut self.entering_manual_mode, true) {
-            let last = self.notes.deleted_record.as_ref();
-            let has_all = last.map(|last| last.current.iter().any(|node| node == cx.me()));
-            let has_all = if service.disk_marker.is_set {
+            let deleted_record = self.notes.deleted_record.as_ref();
+            let has_all_writes =
+                deleted_record.map(|record| record.current.iter().any(|node| node == cx.me()));
+            let has_all_writes = if service.disk_marker.is_set {
                 Some(false)
             } else {
-                has_all
+                has_all_writes
             };
             service.submit(
                 cx,
-                StoreJob::Save(StateFile::EnterManual { has_all, marker }),
+                StoreJob::Save(StateFile::EnterManual {
+                    has_all: has_all_writes,
+                    marker: deletion_marker,
+                }),
             );
         }
     }

@@ -10,7 +10,7 @@ use ha_failover::agent::AgentState;
 use ha_failover::placement::Fence;
 
 use super::client_lease::EtcdReachability;
-use super::failed_peer::FailedPeer;
+use super::failed_peer::FailedPeerRecovery;
 use super::notes::{MemberStatus, Notes, SwitchoverRequest};
 use super::readiness::CachedCheck;
 use crate::host::{ClientId, EtcdSetup, StoreSetup};
@@ -24,7 +24,7 @@ pub(super) enum ServicePhase {
     Starting,
     Running,
     /// The start has failed, and whatever it has mounted or started must be stopped.
-    Failed,
+    StartFailed,
 }
 
 /// How urgently this node must stop the service because it has lost the right to run it. A
@@ -42,45 +42,48 @@ pub(super) enum Switchover {
     None,
     /// The switchover's target is asked whether it can start the store, because its last report may
     /// be out of date.
-    Asking {
+    AskingTarget {
         id: String,
         to: String,
         cause: Cause,
+        /// When this node stops waiting for the target's answer.
         until: Duration,
     },
-    /// The service stops, and the record then names the target.
-    Moving {
+    /// The service is being stopped on this node, after which the record names the target as the
+    /// owner.
+    HandingOver {
         to: Node,
         cause: Cause,
+        /// When the handover began.
         since: Duration,
-        refusals: u32,
+        refused_stops: u32,
         /// A failed stop may have stopped part of the service, which must be started again if the
         /// switchover is aborted.
-        partly_stopped: bool,
+        service_partly_stopped: bool,
     },
 }
 
 impl Switchover {
-    pub(super) fn moving(to: Node, cause: Cause, since: Duration) -> Self {
-        Switchover::Moving {
+    pub(super) fn handing_over(to: Node, cause: Cause, since: Duration) -> Self {
+        Switchover::HandingOver {
             to,
             cause,
             since,
-            refusals: 0,
-            partly_stopped: false,
+            refused_stops: 0,
+            service_partly_stopped: false,
         }
     }
 }
 
-/// A call of DRBD's fence-peer handler.
+/// A call of DRBD's fence-peer handler that the agent has not answered yet.
 pub(super) struct FenceHandlerCall {
     pub(super) helper: Helper,
-    /// The first step of `helper`. It is held back here until the agent has decided whether the
-    /// peer may be outdated.
+    /// The first step of the arbiter's [`Helper`]. The step is held back here until the agent has
+    /// decided whether the peer may be outdated.
     pub(super) pending_first_step: Option<Step>,
     pub(super) lost_peer: Node,
     pub(super) deadline: Duration,
-    /// The record in etcd now lists the lost peer as outdated.
+    /// Whether etcd has confirmed that the record lists the lost peer as outdated.
     pub(super) peer_is_outdated: bool,
 }
 
@@ -100,13 +103,13 @@ pub(crate) struct EtcdEngine {
     pub(super) state_machine: Option<Agent>,
     /// Counts the state machines that were started, so that a late answer to an earlier state
     /// machine is ignored.
-    pub(super) incarnation: u64,
+    pub(super) state_machine_incarnation: u64,
     /// The state machine still uses the grace time of an earlier placement, and must be replaced.
     pub(super) has_old_grace_time: bool,
     pub(super) phase: ServicePhase,
     pub(super) stop_urgency: StopUrgency,
     /// DRBD's state in the last reading, as the input of the state machine.
-    pub(super) view: ha_arbiter::Drbd,
+    pub(super) drbd_view: ha_arbiter::Drbd,
     /// The configured timeouts, adjusted to the failure detection time that the kernel uses.
     pub(super) timing: Config,
     /// How much older than `READING_AGE_ALLOWANCE` the last reading of DRBD was. This excess is
@@ -118,10 +121,11 @@ pub(crate) struct EtcdEngine {
     /// [`Agent::set_outdated`].
     pub(super) outdated_nodes: Nodes,
     /// The disconnected peers that DRBD shows as Outdated, and since when.
-    pub(super) marked_outdated: (Nodes, Duration),
+    pub(super) peers_marked_outdated_since: (Nodes, Duration),
     /// The client lease has ended, so the containers are off the network.
     pub(super) is_isolated: bool,
-    /// A client lease is configured, but cannot be kept.
+    /// A client lease is configured, but this node cannot honour it with the current settings. The
+    /// flag keeps the warning from being logged repeatedly.
     pub(super) ignores_client_lease: bool,
     pub(super) etcd_reachability: EtcdReachability,
     /// A resume-io job is running.
@@ -129,19 +133,22 @@ pub(crate) struct EtcdEngine {
     /// DRBD's protocol, fencing policy or fence-peer handler is unsafe, so that this node, as
     /// Primary, could acknowledge writes that a current peer lacks.
     pub(super) may_lose_writes: bool,
+    /// When the settings of DRBD's fence-peer handler are next read from the ledger and drbd.conf,
+    /// or `Duration::MAX` while that read is running.
     pub(super) fence_setup_due_at: Duration,
     pub(super) fence_setup_read_at: Duration,
     /// Since when I/O is suspended because a peer was lost.
     pub(super) peer_lost_at: Option<Duration>,
-    /// From when the agent may outdate a lost peer itself. Until then it leaves that to DRBD's
-    /// fence-peer handler.
+    /// From when the agent may outdate a lost peer itself. Until then, only DRBD's fence-peer
+    /// handler outdates the peer.
     pub(super) may_outdate_peer_at: Duration,
     /// This node has stepped down, and tells its peers that they need not wait for its lease.
     pub(super) announces_step_down: bool,
     pub(super) state_dir_check: CachedCheck,
     pub(super) preflight_check: CachedCheck,
-    pub(super) fence_handlers: BTreeMap<ClientId, FenceHandlerCall>,
-    /// When this node next reports the end of its resync again.
+    pub(super) fence_handler_calls: BTreeMap<ClientId, FenceHandlerCall>,
+    /// When this node next repeats its report that the resync has ended, while the record still
+    /// lists this node as outdated.
     pub(super) next_resync_end_report_at: Option<Duration>,
 
     /// The newest ownership record that etcd has returned, whether the engine or its state machine
@@ -164,14 +171,14 @@ pub(crate) struct EtcdEngine {
     pub(super) notes_version: u64,
     /// The status that this node has last written to its note in etcd.
     pub(super) published_member_status: Option<MemberStatus>,
-    pub(super) network_up: bool,
-    pub(super) networks: crate::supervisor::node::NetworkStates,
+    pub(super) client_networks_up: bool,
+    pub(super) client_network_states: crate::supervisor::node::NetworkStates,
     /// The id of the active node's last question whether this node can start the store.
     pub(super) last_readiness_question_id: Option<String>,
     /// The fault for which this node gives the store up.
-    pub(super) own_fault: Option<String>,
+    pub(super) own_step_down_fault: Option<String>,
     /// The fault for which the previous active node gave the store up.
-    pub(super) peer_fault: Option<String>,
+    pub(super) peer_step_down_fault: Option<String>,
 
     pub(super) switchover: Switchover,
     pub(super) queued_switchover: Option<(SwitchoverRequest, Cause)>,
@@ -179,7 +186,7 @@ pub(crate) struct EtcdEngine {
     pub(super) last_switchover_request_id: Option<String>,
     /// The id of the last switchover request that this process has answered.
     pub(super) last_answered_switchover_id: Option<String>,
-    pub(super) draining: bool,
+    pub(super) is_draining: bool,
     /// Since when neither the client network nor etcd has been reachable.
     pub(super) network_and_etcd_lost_since: Option<Duration>,
 
@@ -193,7 +200,7 @@ pub(crate) struct EtcdEngine {
     /// From when this node may ask the fence device whether the owner is off. Less preferred nodes
     /// wait longer, so that a preferred node takes over first.
     pub(super) may_query_owner_power_at: Duration,
-    pub(super) failed_peer: FailedPeer,
+    pub(super) failed_peer_recovery: FailedPeerRecovery,
 }
 
 impl EtcdEngine {
@@ -203,10 +210,11 @@ impl EtcdEngine {
         store: &StoreSetup,
         setup: &EtcdSetup,
     ) -> Self {
-        let config = SessionConfig::new(&service.automatic().prefix, cx.me(), &setup.config);
-        let session = cx.node.sessions.entry(setup.session);
+        let session_config =
+            SessionConfig::new(&service.automatic_settings().prefix, cx.me(), &setup.config);
+        let session = cx.node.etcd_sessions.entry(setup.session);
         let session =
-            session.or_insert_with(|| Session::new(config.machine(setup.machine.clone())));
+            session.or_insert_with(|| Session::new(session_config.machine(setup.machine.clone())));
         if let Err(e) = session.add(&service.name, setup.members.clone(), setup.known) {
             tracing::error!("{e}");
         }
@@ -217,7 +225,7 @@ impl EtcdEngine {
         let mut engine = EtcdEngine {
             setup: setup.clone(),
             state_machine: None,
-            incarnation: 0,
+            state_machine_incarnation: 0,
             has_old_grace_time: false,
             phase: if store.claimed && !store.interrupted {
                 ServicePhase::Running
@@ -225,12 +233,12 @@ impl EtcdEngine {
                 ServicePhase::Stopped
             },
             stop_urgency: StopUrgency::None,
-            view: ha_arbiter::Drbd::default(),
+            drbd_view: ha_arbiter::Drbd::default(),
             timing: Config::clone(&setup.config),
             excess_reading_age: Duration::ZERO,
             all_peers_connected_at: Duration::ZERO,
             outdated_nodes: Nodes::NONE,
-            marked_outdated: (Nodes::NONE, Duration::ZERO),
+            peers_marked_outdated_since: (Nodes::NONE, Duration::ZERO),
             is_isolated: false,
             ignores_client_lease: false,
             etcd_reachability: EtcdReachability::default(),
@@ -243,7 +251,7 @@ impl EtcdEngine {
             announces_step_down: false,
             state_dir_check: CachedCheck::state_dir(),
             preflight_check: CachedCheck::preflight(),
-            fence_handlers: BTreeMap::new(),
+            fence_handler_calls: BTreeMap::new(),
             next_resync_end_report_at: None,
             record: None,
             etcd_has_no_record: false,
@@ -256,49 +264,55 @@ impl EtcdEngine {
             notes: Notes::default(),
             notes_version: 0,
             published_member_status: None,
-            network_up: true,
-            networks: Default::default(),
+            client_networks_up: true,
+            client_network_states: Default::default(),
             last_readiness_question_id: None,
-            own_fault: None,
-            peer_fault: None,
+            own_step_down_fault: None,
+            peer_step_down_fault: None,
             switchover: Switchover::None,
             queued_switchover: None,
             last_switchover_request_id: None,
             last_answered_switchover_id: None,
-            draining: false,
+            is_draining: false,
             network_and_etcd_lost_since: None,
             former_owner_and_epoch: None,
             record_revision_when_peer_was_off: None,
             off_evidence: None,
             may_query_owner_power_at: Duration::ZERO,
-            failed_peer: FailedPeer::default(),
+            failed_peer_recovery: FailedPeerRecovery::default(),
         };
         log_failover_time(service, &setup.config, engine.offered_client_lease(service));
-        if let Some(renewed) = setup.renewed {
-            let machine = engine.start_state_machine(renewed);
+        if let Some(last_renewal_at) = setup.renewed {
+            let state_machine = engine.start_state_machine(last_renewal_at);
             if store.claimed {
-                machine.confirm_first(cx.now);
+                state_machine.confirm_first(cx.now);
             }
         }
         engine
     }
 
-    pub(super) fn start_state_machine(&mut self, renewed: Duration) -> &mut Agent {
-        self.incarnation += 1;
+    pub(super) fn start_state_machine(&mut self, last_renewal_at: Duration) -> &mut Agent {
+        self.state_machine_incarnation += 1;
         (
             self.has_old_grace_time,
             self.record_revision_when_peer_was_off,
         ) = (false, None);
-        self.state_machine
-            .insert(Agent::new(self.setup.me, Arc::clone(&self.setup.config), renewed).aligned())
+        self.state_machine.insert(
+            Agent::new(
+                self.setup.me,
+                Arc::clone(&self.setup.config),
+                last_renewal_at,
+            )
+            .aligned(),
+        )
     }
 
     /// Marks the service as stopped and replaces the state machine, as after a restart of the
     /// agent. The time of the last renewal is kept.
     pub(super) fn restart_state_machine(&mut self, service: &mut Service) {
         self.phase = ServicePhase::Stopped;
-        if let Some(renewed) = self.state_machine.as_ref().map(Agent::renewed) {
-            self.start_state_machine(renewed);
+        if let Some(last_renewal_at) = self.state_machine.as_ref().map(Agent::renewed) {
+            self.start_state_machine(last_renewal_at);
         }
         service.schedule.invalidate_readings();
     }
@@ -318,7 +332,7 @@ impl EtcdEngine {
         request: Request,
     ) {
         let now = cx.now;
-        cx.session(self.setup.session)
+        cx.etcd_session(self.setup.session)
             .ask(now, &service.name, requester, request);
     }
 
@@ -337,37 +351,38 @@ impl EtcdEngine {
 
     pub(super) fn is_owner(&self) -> bool {
         self.record
-            .is_some_and(|seen| seen.record.owner == self.setup.me)
+            .is_some_and(|versioned| versioned.record.owner == self.setup.me)
     }
 
     pub(super) fn switchover_target(&self) -> Option<Node> {
         match self.switchover {
-            Switchover::Moving { to, .. } => Some(to),
+            Switchover::HandingOver { to, .. } => Some(to),
             _ => None,
         }
     }
 
-    pub(super) fn is_switching(&self) -> bool {
+    pub(super) fn has_pending_switchover(&self) -> bool {
         self.queued_switchover.is_some() || !matches!(self.switchover, Switchover::None)
     }
 }
 
 fn log_failover_time(service: &Service, config: &Config, client_lease: Option<Duration>) {
-    let by_client_lease = client_lease.zip(config.notices_loss);
-    let (within, more) = match (by_client_lease, &service.resource.fence) {
-        (Some((lease, detection)), _) => (lease + detection + MAX_READING_INTERVAL, ""),
-        (None, Fence::Operator) => (config.takeover_within(), ""),
-        (None, _) => (
-            config.takeover_within() - config.lease,
-            ", plus the time to fence it; if the node is already off, as soon as DRBD detects \
+    let client_lease_and_detection = client_lease.zip(config.notices_loss);
+    let (failover_time, fencing_remark) =
+        match (client_lease_and_detection, &service.resource.fence) {
+            (Some((lease, detection)), _) => (lease + detection + MAX_READING_INTERVAL, ""),
+            (None, Fence::Operator) => (config.takeover_within(), ""),
+            (None, _) => (
+                config.takeover_within() - config.lease,
+                ", plus the time to fence it; if the node is already off, as soon as DRBD detects \
              the failure",
-        ),
-    };
+            ),
+        };
     tracing::info!(
         resource = %service.name,
         "failover begins within {} s of a node failure (or of the election, if etcd's leader \
-         fails too){more}",
-        within.as_secs()
+         fails too){fencing_remark}",
+        failover_time.as_secs()
     );
 }
 

@@ -1,9 +1,10 @@
-//! A switchover from this node: the request, the question to the target, and the stop.
+//! Runs a switchover away from this node: takes the request, asks the target whether it is ready,
+//! and tracks the stop of the service.
 //!
 //! This module only chooses the target and tracks the progress. The state machine records the
-//! target as the owner after the service has stopped here (rule 6), so the two nodes are never
-//! active together. A healthy service is stopped only after the target has answered that it can
-//! start, because the target's last published status may be out of date.
+//! target as the owner after the service has stopped here (rule 6 of `ha-arbiter`), so the two
+//! nodes are never active together. A healthy service is stopped only after the target has answered
+//! that it can start, because the target's last published status may be out of date.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::supervisor::engine::Engine;
 use crate::supervisor::node::Context;
 use crate::supervisor::service::{Cause, CauseKind, Service};
 
-/// How long the target may take to say whether it can start.
+/// How long the target of a switchover may take to say whether it can start the store.
 const TARGET_READINESS_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// After this many refused stops a switchover is given up. A refused stop is retried because the
@@ -27,7 +28,7 @@ const MAX_REFUSED_STOPS: u32 = 4;
 const STORE_LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl EtcdEngine {
-    /// Passes an operator's request to the owner, and returns its id.
+    /// Passes an operator's switchover request to the owner, and returns the request's id.
     pub(super) fn request_switchover(
         &mut self,
         service: &mut Service,
@@ -80,7 +81,7 @@ impl EtcdEngine {
         {
             self.ask_target_if_ready(service, cx, request, cause);
         }
-        let Switchover::Asking {
+        let Switchover::AskingTarget {
             id,
             to,
             cause,
@@ -89,9 +90,9 @@ impl EtcdEngine {
         else {
             return;
         };
-        let answered = self
+        let target_has_answered = self
             .notes
-            .nodes
+            .member_statuses
             .get(to)
             .is_some_and(|member| member.answers.as_ref() == Some(id));
         let target = match (
@@ -109,10 +110,10 @@ impl EtcdEngine {
             {
                 Err("the client network is back".into())
             }
-            _ if !answered && cx.now < *until && service.peers.contains(to) => {
+            _ if !target_has_answered && cx.now < *until && service.peers.contains(to) => {
                 return self.read_record_when_due(service, cx);
             }
-            (_, Ok(_)) if !answered => Err(format!(
+            (_, Ok(_)) if !target_has_answered => Err(format!(
                 "failover-agent on {to} did not answer through etcd: it is not running, or cannot reach etcd"
             )),
             (_, target) => target,
@@ -123,7 +124,7 @@ impl EtcdEngine {
         let reply = SwitchoverReply {
             id: id.clone(),
             to: target.clone().ok(),
-            epoch: self.record.map(|seen| seen.record.epoch),
+            epoch: self.record.map(|versioned| versioned.record.epoch),
             why: target.err(),
         };
         let to = reply.to.as_ref().and_then(|to| self.setup.members.node(to));
@@ -133,7 +134,7 @@ impl EtcdEngine {
             service.stuck_reason = Some(cause.text.clone());
         }
         self.switchover = to.map_or(Switchover::None, |to| {
-            Switchover::moving(to, cause.clone(), cx.now)
+            Switchover::handing_over(to, cause.clone(), cx.now)
         });
         self.publish_switchover_reply(service, cx, reply);
     }
@@ -147,15 +148,15 @@ impl EtcdEngine {
     ) {
         // If the request names no target and no peer's last status qualifies it, the first peer is
         // asked anyway, because it may have recovered since it published that status.
-        let to = request
+        let target = request
             .to
             .or_else(|| self.choose_target(service, None, cause.kind).ok());
-        let to = to
+        let target = target
             .or_else(|| service.peers.first().cloned())
             .unwrap_or_default();
         let question = ReadinessQuestion {
             id: request.id,
-            node: to,
+            node: target,
             preflight: cause.kind != CauseKind::Requested,
         };
         self.write_note(
@@ -165,8 +166,8 @@ impl EtcdEngine {
             Some(&question),
             Lifetime::For(notes::SWITCHOVER_REQUEST_TTL),
         );
-        self.own_fault = cause.kind.is_fault().then(|| cause.reason(cx.me()));
-        self.switchover = Switchover::Asking {
+        self.own_step_down_fault = cause.kind.is_fault().then(|| cause.reason(cx.me()));
+        self.switchover = Switchover::AskingTarget {
             id: question.id,
             to: question.node,
             cause,
@@ -175,27 +176,29 @@ impl EtcdEngine {
     }
 
     /// Continues a switchover that an earlier agent process had accepted, if the record still has
-    /// the same epoch. Returns `Some` if it does so.
+    /// the same epoch. Returns `Some` if a switchover was resumed.
     fn resume_switchover(&mut self, service: &Service, now: Duration) -> Option<()> {
-        let reply = self
+        let accepting_reply = self
             .notes
             .switchover_reply
             .as_ref()
             .filter(|reply| reply.why.is_none())?;
         if self.last_answered_switchover_id.is_some()
-            || reply.epoch != Some(self.record?.record.epoch)
+            || accepting_reply.epoch != Some(self.record?.record.epoch)
             || !self.is_owner()
         {
             return None;
         }
-        self.last_answered_switchover_id = Some(reply.id.clone());
-        let to = self.setup.members.node(reply.to.as_ref()?)?;
-        tracing::info!(resource = %service.name, "resuming the switchover to {}", self.node_name(to));
-        self.switchover = Switchover::moving(to, Cause::new(CauseKind::Requested, ""), now);
+        self.last_answered_switchover_id = Some(accepting_reply.id.clone());
+        let target = self.setup.members.node(accepting_reply.to.as_ref()?)?;
+        tracing::info!(resource = %service.name, "resuming the switchover to {}", self.node_name(target));
+        self.switchover =
+            Switchover::handing_over(target, Cause::new(CauseKind::Requested, ""), now);
         Some(())
     }
 
-    /// Gives the record to a peer, because this node owns it but cannot start.
+    /// Hands the ownership record over to a peer, if this node is the owner but its starts are
+    /// paused after a failure.
     pub(super) fn hand_over_after_failed_start(
         &mut self,
         service: &mut Service,
@@ -226,11 +229,11 @@ impl EtcdEngine {
             && !service.peers.iter().all(lacks_etcd)
             && service.status.engine.is_some()
             && self.notes.disarmed.is_none()
-            && self.peers().is_within(self.view.clean)
+            && self.peers().is_within(self.drbd_view.clean)
             && self
                 .choose_target(service, None, CauseKind::Network)
                 .is_ok();
-        let Some(fault) = cx
+        let Some(network_fault) = cx
             .node
             .networks
             .persistent_network_fault(cx.now, &service.networks)
@@ -242,7 +245,7 @@ impl EtcdEngine {
         if cx.now
             >= *self.network_and_etcd_lost_since.get_or_insert(cx.now) + self.setup.config.lease
         {
-            let why = format!("{fault}, and etcd is unreachable");
+            let why = format!("{network_fault}, and etcd is unreachable");
             service.step_down(cx, &why, true, Some(why.clone()));
         }
     }
@@ -255,11 +258,11 @@ impl EtcdEngine {
         cx: &mut Context<'_>,
         failure: &Failure,
     ) {
-        let Switchover::Moving {
+        let Switchover::HandingOver {
             cause,
             since,
-            refusals,
-            partly_stopped,
+            refused_stops,
+            service_partly_stopped,
             ..
         } = &mut self.switchover
         else {
@@ -271,27 +274,28 @@ impl EtcdEngine {
                 .networks
                 .persistent_network_fault(cx.now, &service.networks)
                 .is_none();
-        let is_obstructed = matches!(failure.kind, FailureKind::Refused | FailureKind::NotBegun);
-        if network_is_back && is_obstructed && service.stuck_reason.is_none() {
+        let stop_was_obstructed =
+            matches!(failure.kind, FailureKind::Refused | FailureKind::NotBegun);
+        if network_is_back && stop_was_obstructed && service.stuck_reason.is_none() {
             return self.abort_switchover(service, cx, "the client network is back");
         }
-        let is_necessary = service.must_move_even_by_force(cx, cause.kind);
-        let retry = match failure.kind {
-            FailureKind::NotBegun if is_necessary => service.should_keep_waiting_for_lock(cx),
+        let move_is_necessary = service.must_move_even_by_force(cx, cause.kind);
+        let should_retry_stop = match failure.kind {
+            FailureKind::NotBegun if move_is_necessary => service.should_keep_waiting_for_lock(cx),
             FailureKind::NotBegun => cx.now < *since + STORE_LOCK_TIMEOUT,
             FailureKind::Refused => {
-                *refusals += 1;
-                *refusals < MAX_REFUSED_STOPS
+                *refused_stops += 1;
+                *refused_stops < MAX_REFUSED_STOPS
             }
             _ => {
-                *partly_stopped = true;
+                *service_partly_stopped = true;
                 false
             }
         };
-        if service.stuck_reason.is_some() || (retry && cause.kind != CauseKind::Stuck) {
+        if service.stuck_reason.is_some() || (should_retry_stop && cause.kind != CauseKind::Stuck) {
             return;
         }
-        if cause.kind.is_outage() || (is_necessary && is_obstructed) {
+        if cause.kind.is_outage() || (move_is_necessary && stop_was_obstructed) {
             service.stuck_reason = Some(cause.text.clone());
         } else if failure.kind == FailureKind::TimedOut {
             service.stuck_reason = Some(failure.why.clone());
@@ -306,9 +310,9 @@ impl EtcdEngine {
         cx: &mut Context<'_>,
         why: &str,
     ) {
-        let Switchover::Moving {
+        let Switchover::HandingOver {
             cause,
-            partly_stopped,
+            service_partly_stopped,
             ..
         } = std::mem::replace(&mut self.switchover, Switchover::None)
         else {
@@ -326,7 +330,7 @@ impl EtcdEngine {
             );
         }
         match &mut self.state_machine {
-            Some(machine) if !partly_stopped => machine.stay(),
+            Some(state_machine) if !service_partly_stopped => state_machine.stay(),
             // The failed stop may have stopped part of the service, so the service is started
             // again.
             _ => self.restart_state_machine(service),

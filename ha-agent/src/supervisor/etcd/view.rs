@@ -16,32 +16,40 @@ pub(super) fn arbiter_view(
     serving: bool,
     losses: u64,
 ) -> ha_arbiter::Drbd {
-    let connected_peers_where = |fits: &dyn Fn(&PeerFacts) -> bool| -> Nodes {
-        let fitting = drbd
+    let connected_peers_where = |predicate: &dyn Fn(&PeerFacts) -> bool| -> Nodes {
+        let matching_peers = drbd
             .copies()
-            .filter(|(_, peer)| peer.connected() && fits(peer));
-        fitting.filter_map(|(name, _)| members.node(name)).collect()
+            .filter(|(_, peer)| peer.connected() && predicate(peer));
+        matching_peers
+            .filter_map(|(name, _)| members.node(name))
+            .collect()
     };
     // A peer counts as in sync only while DRBD shows it as UpToDate, even if it has all data,
     // because DRBD suspends writes only when it loses an UpToDate peer. Differences that an online
     // verify has found are not missing writes, and do not count against the peer.
     let is_in_sync = |peer: &PeerFacts| peer.all_disks(Disk::UpToDate) && !peer.busy();
-    let connected = connected_peers_where(&|_| true);
+    let connected_peers = connected_peers_where(&|_| true);
     // The disk of a node that boots without its peers is only Consistent, because DRBD cannot know
     // whether its data is the newest. The record in etcd decides that question, so a Consistent
     // disk counts as usable while no peer is connected.
-    let alone = connected.is_empty();
-    let is_usable_disk = |disk: Disk| disk == Disk::UpToDate || (alone && disk == Disk::Consistent);
-    let mut clean = connected_peers_where(&is_in_sync);
-    if !drbd.volumes.is_empty() && drbd.volumes.values().all(|v| is_usable_disk(v.disk)) {
-        clean = clean.with(me);
+    let no_peer_is_connected = connected_peers.is_empty();
+    let is_usable_disk =
+        |disk: Disk| disk == Disk::UpToDate || (no_peer_is_connected && disk == Disk::Consistent);
+    let mut clean_nodes = connected_peers_where(&is_in_sync);
+    if !drbd.volumes.is_empty()
+        && drbd
+            .volumes
+            .values()
+            .all(|volume| is_usable_disk(volume.disk))
+    {
+        clean_nodes = clean_nodes.with(me);
     }
     ha_arbiter::Drbd {
         primary: drbd.role == Role::Primary,
         serving,
         frozen: drbd.suspended_for_fencing,
-        connected,
-        clean,
+        connected: connected_peers,
+        clean: clean_nodes,
         primaries: connected_peers_where(&|peer| peer.role == Role::Primary),
         losses,
     }

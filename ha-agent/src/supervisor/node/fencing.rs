@@ -18,14 +18,15 @@ use ha_failover::Power;
 use crate::host::{Job, JobResult, Name, Output, PowerAction};
 
 const DEVICE_TEST_INTERVAL: Duration = Duration::from_secs(600);
-const RETRY_AFTER_FAILURE: Duration = Duration::from_secs(20);
+const POWER_ACTION_RETRY_DELAY: Duration = Duration::from_secs(20);
 const POWER_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long the fence lock in etcd is kept after a store last needed it.
 const FENCE_LOCK_LINGER: Duration = Duration::from_secs(5);
 
-/// How long a confirmation that a node is off serves stores that notice its failure later. With
-/// DRBD's default timeouts, the connections of two stores notice a failure up to 20.5 s apart.
+/// How long a confirmation that a node is off stays valid for stores that notice that node's
+/// failure later. With DRBD's default timeouts, the connections of two stores notice a failure up
+/// to 20.5 s apart.
 const OFF_CONFIRMATION_VALIDITY: Duration = Duration::from_secs(30);
 
 /// The revision of each store's record. Fencing evidence counts only for a record that was read
@@ -42,14 +43,14 @@ pub(crate) struct Fencing {
 
 #[derive(Default)]
 struct FenceDevice {
-    test: PowerAttempt,
-    confirm: PowerAttempt,
-    fence: PowerAttempt,
-    power_on: PowerAttempt,
+    test_attempt: PowerAttempt,
+    confirm_off_attempt: PowerAttempt,
+    fence_attempt: PowerAttempt,
+    power_on_attempt: PowerAttempt,
     /// The device has reported a connected node as off, so it is broken or belongs to another
     /// machine.
     misreports_power: bool,
-    failure: Option<String>,
+    last_fence_failure: Option<String>,
     /// For each store, the revision that its record had before the node was confirmed off. The
     /// confirmation holds for these revisions only, and until `confirmed_off_until`.
     confirmed_off_revisions: RecordRevisions,
@@ -58,22 +59,22 @@ struct FenceDevice {
 
 #[derive(Default)]
 struct PowerAttempt {
-    /// The power action that the waiting stores have asked for.
+    /// The power action that the stores in `waiting_stores` have asked for.
     action: Option<PowerAction>,
     waiting_stores: Vec<Name>,
     /// The revisions of all stores' records when the job began.
     record_revisions: RecordRevisions,
-    running: bool,
-    not_before: Duration,
+    job_is_running: bool,
+    next_attempt_at: Duration,
 }
 
 impl FenceDevice {
-    fn attempt(&mut self, action: PowerAction) -> &mut PowerAttempt {
+    fn attempt_for(&mut self, action: PowerAction) -> &mut PowerAttempt {
         match action {
-            PowerAction::Test => &mut self.test,
-            PowerAction::ConfirmOff => &mut self.confirm,
-            PowerAction::Fence | PowerAction::FenceLate => &mut self.fence,
-            PowerAction::On => &mut self.power_on,
+            PowerAction::Test => &mut self.test_attempt,
+            PowerAction::ConfirmOff => &mut self.confirm_off_attempt,
+            PowerAction::Fence | PowerAction::FenceLate => &mut self.fence_attempt,
+            PowerAction::On => &mut self.power_on_attempt,
         }
     }
 }
@@ -108,33 +109,43 @@ impl Fencing {
         // not tell which came last.
         let has_no_conflict = match action {
             PowerAction::Test => true,
-            PowerAction::On => device.confirm.action.or(device.fence.action).is_none(),
-            _ => !device.misreports_power && device.power_on.action.is_none(),
+            PowerAction::On => device
+                .confirm_off_attempt
+                .action
+                .or(device.fence_attempt.action)
+                .is_none(),
+            _ => !device.misreports_power && device.power_on_attempt.action.is_none(),
         };
-        let attempt = device.attempt(action);
-        let begins = has_no_conflict && !attempt.running && now >= attempt.not_before;
-        if begins {
+        let attempt = device.attempt_for(action);
+        let job_begins =
+            has_no_conflict && !attempt.job_is_running && now >= attempt.next_attempt_at;
+        if job_begins {
             attempt.action.get_or_insert(action);
             attempt.waiting_stores.push(store.clone());
         }
-        begins
+        job_begins
     }
 
     pub(crate) fn due_jobs(&mut self, now: Duration) -> Vec<Job> {
         let mut jobs = Vec::new();
         for (node, device) in &mut self.devices {
             let FenceDevice {
-                test,
-                confirm,
-                fence,
-                power_on,
+                test_attempt,
+                confirm_off_attempt,
+                fence_attempt,
+                power_on_attempt,
                 ..
             } = device;
-            for attempt in [test, confirm, fence, power_on] {
+            for attempt in [
+                test_attempt,
+                confirm_off_attempt,
+                fence_attempt,
+                power_on_attempt,
+            ] {
                 if let Some((action, store)) = attempt.action.zip(attempt.waiting_stores.first())
-                    && !attempt.running
+                    && !attempt.job_is_running
                 {
-                    attempt.running = true;
+                    attempt.job_is_running = true;
                     attempt.record_revisions.clone_from(&self.record_revisions);
                     if matches!(action, PowerAction::Fence | PowerAction::FenceLate) {
                         tracing::warn!("fencing {node}");
@@ -147,21 +158,26 @@ impl Fencing {
                 }
             }
         }
-        if !self.devices.values().any(|device| device.fence.running) {
+        if !self
+            .devices
+            .values()
+            .any(|device| device.fence_attempt.job_is_running)
+        {
             self.fence_lock_held_until.retain(|_, until| now < *until);
         }
         jobs
     }
 
     /// Records the result of a fence device's job. Returns the stores that were waiting for it,
-    /// each with the revision that its record had when the job began. It returns none if the device
-    /// has meanwhile reported a connected node as off, because its result then proves nothing.
+    /// each with the revision that its record had when the job began. No store is returned if the
+    /// device has meanwhile reported a connected node as off, because its result then proves
+    /// nothing.
     pub(crate) fn power_job_ended(
         &mut self,
         now: Duration,
         node: &str,
         action: PowerAction,
-        connected: bool,
+        node_is_connected: bool,
         result: &JobResult,
     ) -> RecordRevisions {
         let device = self.devices.entry(node.to_owned()).or_default();
@@ -170,7 +186,7 @@ impl Fencing {
                 device.misreports_power = false;
                 device.confirmed_off_revisions.clear();
             }
-            Ok(Output::Power(Power::Off)) if connected && !device.misreports_power => {
+            Ok(Output::Power(Power::Off)) if node_is_connected && !device.misreports_power => {
                 device.misreports_power = true;
                 tracing::error!(
                     "the fence device reports {node} as off although it is connected, so a \
@@ -179,14 +195,15 @@ impl Fencing {
             }
             Ok(Output::Fenced(evidence)) => {
                 tracing::info!("{evidence}");
-                device.failure = None;
-                device.confirmed_off_revisions = device.attempt(action).record_revisions.clone();
+                device.last_fence_failure = None;
+                device.confirmed_off_revisions =
+                    device.attempt_for(action).record_revisions.clone();
                 device.confirmed_off_until = now + OFF_CONFIRMATION_VALIDITY;
             }
             Err(failure) if action == PowerAction::Fence => {
-                let text = format!("fencing of {node} failed: {}", failure.why);
-                tracing::error!("{text}");
-                device.failure = Some(text);
+                let failure_text = format!("fencing of {node} failed: {}", failure.why);
+                tracing::error!("{failure_text}");
+                device.last_fence_failure = Some(failure_text);
             }
             Err(failure) if action == PowerAction::FenceLate => {
                 tracing::warn!("{node} was not fenced: {}", failure.why);
@@ -197,34 +214,34 @@ impl Fencing {
             Ok(_) if action == PowerAction::On => tracing::info!("switched {node} on again"),
             _ => {}
         }
-        let pause = match action {
-            PowerAction::Test if device.misreports_power => RETRY_AFTER_FAILURE,
+        let pause_before_next_attempt = match action {
+            PowerAction::Test if device.misreports_power => POWER_ACTION_RETRY_DELAY,
             PowerAction::Test => DEVICE_TEST_INTERVAL,
             // After a success the action may be repeated at once, because a store whose record
             // changed while the job ran cannot use the result and needs a new job.
             _ if result.is_ok() => Duration::ZERO,
             PowerAction::ConfirmOff => POWER_POLL_INTERVAL,
-            _ => RETRY_AFTER_FAILURE,
+            _ => POWER_ACTION_RETRY_DELAY,
         };
-        let next = PowerAttempt {
-            not_before: now + pause,
+        let next_attempt = PowerAttempt {
+            next_attempt_at: now + pause_before_next_attempt,
             ..PowerAttempt::default()
         };
-        let mut ended = std::mem::replace(device.attempt(action), next);
-        ended
-            .record_revisions
-            .retain(|store, _| !device.misreports_power && ended.waiting_stores.contains(store));
-        ended.record_revisions
+        let mut ended_attempt = std::mem::replace(device.attempt_for(action), next_attempt);
+        ended_attempt.record_revisions.retain(|store, _| {
+            !device.misreports_power && ended_attempt.waiting_stores.contains(store)
+        });
+        ended_attempt.record_revisions
     }
 
     /// Why `node` could not be fenced since it was last connected.
     pub(crate) fn fence_failure(&self, node: &str) -> Option<&String> {
-        self.devices.get(node)?.failure.as_ref()
+        self.devices.get(node)?.last_fence_failure.as_ref()
     }
 
     pub(crate) fn clear_fence_failure(&mut self, node: &str) {
         if let Some(device) = self.devices.get_mut(node) {
-            device.failure = None;
+            device.last_fence_failure = None;
         }
     }
 

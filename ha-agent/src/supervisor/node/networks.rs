@@ -1,5 +1,5 @@
 //! Probes each client network once for all stores. A change of a network's state counts only after
-//! it has lasted, so that a brief outage moves no store.
+//! it has lasted for [`NETWORK_SETTLE_TIME`], so that a brief outage moves no store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,19 +17,19 @@ const NETWORK_SETTLE_TIME: Duration = Duration::from_secs(10);
 const MAX_PROBE_AGE: Duration = Duration::from_secs(8);
 
 #[derive(Default)]
-pub(crate) struct Networks(BTreeMap<ClientNetwork, ProbedNetwork>);
+pub(crate) struct NetworkProbes(BTreeMap<ClientNetwork, ProbedNetwork>);
 
 #[derive(Default)]
 struct ProbedNetwork {
     fault: Option<String>,
     /// When the network's current state, up or down, will have lasted for [`NETWORK_SETTLE_TIME`].
     stable_at: Duration,
-    expires_at: Duration,
+    result_expires_at: Duration,
     next_probe_at: Duration,
     /// When the running probe began.
-    probing_since: Duration,
+    running_probe_began_at: Duration,
     /// When the last completed probe began.
-    probed_at: Duration,
+    last_probe_began_at: Duration,
     /// A store waits for a probe that begins after this time.
     probe_wanted_after: Option<Duration>,
 }
@@ -38,38 +38,41 @@ struct ProbedNetwork {
 /// least [`NETWORK_SETTLE_TIME`].
 #[derive(Debug, Default)]
 pub(crate) struct NetworkStates {
-    pub(crate) up: BTreeSet<String>,
-    down: BTreeSet<String>,
+    pub(crate) up_interfaces: BTreeSet<String>,
+    down_interfaces: BTreeSet<String>,
 }
 
 impl NetworkStates {
-    /// Whether a peer with the working interfaces `peer_up` is the better place for a store that
-    /// uses `networks`. It is if it reaches all of them, or if it reaches a network that is down
-    /// here and lacks only networks that are down here too.
+    /// Whether a peer with the working interfaces `peer_interfaces_up` is the better place for a
+    /// store that uses `networks`. The peer is better if it reaches all of those networks, or if it
+    /// reaches a network that is down here and lacks only networks that are down here too.
     pub(crate) fn is_peer_better(
         &self,
-        peer_up: &BTreeSet<String>,
+        peer_interfaces_up: &BTreeSet<String>,
         networks: &[ClientNetwork],
     ) -> bool {
-        let mut lacking = networks
+        let mut networks_peer_lacks = networks
             .iter()
-            .filter(|it| !peer_up.contains(&it.interface))
+            .filter(|network| !peer_interfaces_up.contains(&network.interface))
             .peekable();
-        lacking.peek().is_none()
-            || (!self.down.is_disjoint(peer_up)
-                && lacking.all(|it| self.down.contains(&it.interface)))
+        networks_peer_lacks.peek().is_none()
+            || (!self.down_interfaces.is_disjoint(peer_interfaces_up)
+                && networks_peer_lacks
+                    .all(|network| self.down_interfaces.contains(&network.interface)))
     }
 }
 
-impl Networks {
+impl NetworkProbes {
     pub(crate) fn set_probed_networks<'a>(
         &mut self,
-        used: impl Iterator<Item = &'a ClientNetwork>,
+        used_networks: impl Iterator<Item = &'a ClientNetwork>,
     ) {
-        let mut known = std::mem::take(&mut self.0);
-        for network in used {
-            let state = || known.remove(network).unwrap_or_default();
-            self.0.entry(network.clone()).or_insert_with(state);
+        let mut previous_states = std::mem::take(&mut self.0);
+        for network in used_networks {
+            let previous_or_new_state = || previous_states.remove(network).unwrap_or_default();
+            self.0
+                .entry(network.clone())
+                .or_insert_with(previous_or_new_state);
         }
     }
 
@@ -80,7 +83,7 @@ impl Networks {
             .iter_mut()
             .filter(|(_, state)| now >= state.next_probe_at)
         {
-            (state.next_probe_at, state.probing_since) = (Duration::MAX, now);
+            (state.next_probe_at, state.running_probe_began_at) = (Duration::MAX, now);
             jobs.push(Job::ProbeNetwork(network.clone()));
         }
         jobs
@@ -99,11 +102,11 @@ impl Networks {
         }
     }
 
-    pub(crate) fn probed_since(&self, at: Duration, networks: &[ClientNetwork]) -> bool {
+    pub(crate) fn probed_since(&self, time: Duration, networks: &[ClientNetwork]) -> bool {
         networks
             .iter()
             .filter_map(|network| self.0.get(network))
-            .all(|state| state.probed_at >= at)
+            .all(|state| state.last_probe_began_at >= time)
     }
 
     /// Records the result of a probe. Returns whether a store was waiting for a probe of this
@@ -117,17 +120,17 @@ impl Networks {
         let Some(state) = self.0.get_mut(network) else {
             return false;
         };
-        let is_awaited = state.probe_wanted_after.is_some();
-        state.probed_at = state.probing_since;
+        let store_awaits_probe = state.probe_wanted_after.is_some();
+        state.last_probe_began_at = state.running_probe_began_at;
         state
             .probe_wanted_after
-            .take_if(|at| *at <= state.probed_at);
+            .take_if(|at| *at <= state.last_probe_began_at);
         state.next_probe_at = match state.probe_wanted_after {
             Some(_) => now,
             None => Duration::from_secs(now.as_secs()) + PROBE_INTERVAL,
         };
         let Ok(Output::Network(fault)) = result else {
-            return is_awaited;
+            return store_awaits_probe;
         };
         if fault.is_some() != state.fault.is_some() {
             state.stable_at = now + NETWORK_SETTLE_TIME;
@@ -136,8 +139,8 @@ impl Networks {
                 None => tracing::info!("the client network on {} is back", network.interface),
             }
         }
-        (state.fault, state.expires_at) = (fault, now + MAX_PROBE_AGE);
-        is_awaited
+        (state.fault, state.result_expires_at) = (fault, now + MAX_PROBE_AGE);
+        store_awaits_probe
     }
 
     /// The first fault that the latest probes of `networks` have found, even if it has only just
@@ -149,7 +152,7 @@ impl Networks {
     ) -> Option<&str> {
         let states = networks.iter().filter_map(|network| self.0.get(network));
         states
-            .filter(|state| now < state.expires_at)
+            .filter(|state| now < state.result_expires_at)
             .find_map(|state| state.fault.as_deref())
     }
 
@@ -169,31 +172,35 @@ impl Networks {
     pub(crate) fn all_networks_up(&self, now: Duration, networks: &[ClientNetwork]) -> bool {
         networks.iter().all(|network| {
             self.stable_state(now, network)
-                .is_some_and(|n| n.fault.is_none())
+                .is_some_and(|state| state.fault.is_none())
         })
     }
 
     /// Sorts the interfaces of `networks` into up and down. A network whose state is unknown or has
     /// only just changed is in neither set.
-    pub(crate) fn states(&self, now: Duration, networks: &[ClientNetwork]) -> NetworkStates {
+    pub(crate) fn interface_states(
+        &self,
+        now: Duration,
+        networks: &[ClientNetwork],
+    ) -> NetworkStates {
         let interfaces_with_fault = |has_fault| {
-            let found = networks.iter().filter(|it| {
-                self.stable_state(now, it)
-                    .is_some_and(|n| n.fault.is_some() == has_fault)
+            let matching_networks = networks.iter().filter(|network| {
+                self.stable_state(now, network)
+                    .is_some_and(|state| state.fault.is_some() == has_fault)
             });
-            BTreeSet::from_iter(found.map(|it| it.interface.clone()))
+            BTreeSet::from_iter(matching_networks.map(|network| network.interface.clone()))
         };
-        let down = interfaces_with_fault(true);
+        let down_interfaces = interfaces_with_fault(true);
         NetworkStates {
-            up: &interfaces_with_fault(false) - &down,
-            down,
+            up_interfaces: &interfaces_with_fault(false) - &down_interfaces,
+            down_interfaces,
         }
     }
 
     fn stable_state(&self, now: Duration, network: &ClientNetwork) -> Option<&ProbedNetwork> {
         self.0
             .get(network)
-            .filter(|n| (n.stable_at..n.expires_at).contains(&now))
+            .filter(|state| (state.stable_at..state.result_expires_at).contains(&now))
     }
 }
 
@@ -206,8 +213,8 @@ mod tests {
         let set = |names: &str| BTreeSet::from_iter(names.split_whitespace().map(str::to_owned));
         let networks = ["a", "b", "c"].map(|it| ClientNetwork::new(it, None));
         let here = NetworkStates {
-            up: set("a"),
-            down: set("b c"),
+            up_interfaces: set("a"),
+            down_interfaces: set("b c"),
         };
         for (theirs, is_better) in [
             ("a b c", true),

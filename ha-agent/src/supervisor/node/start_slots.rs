@@ -10,51 +10,53 @@ const MAX_PARALLEL_STARTS: usize = 16;
 
 /// A start that makes no progress for this long is probably waiting for something, and loses its
 /// slot to the next store.
-const SLOT_TIMEOUT: Duration = Duration::from_secs(10);
+const START_SLOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct StartSlots {
     /// The stores that hold a slot, each with the time at which its slot expires.
-    taken: BTreeMap<Name, Duration>,
-    waiting: BTreeSet<Name>,
+    slot_holders: BTreeMap<Name, Duration>,
+    waiting_stores: BTreeSet<Name>,
 }
 
 impl StartSlots {
     /// Takes a slot and returns `true` if `store` may start now. Otherwise the store is queued, and
     /// is woken when a slot is free.
-    pub(crate) fn take(&mut self, now: Duration, store: &Name) -> bool {
+    pub(crate) fn take_or_queue(&mut self, now: Duration, store: &Name) -> bool {
         self.release(store);
-        let has_slot = self.free_slots(now) > 0;
+        let has_slot = self.count_free_slots(now) > 0;
         if has_slot {
-            self.taken.insert(store.clone(), now + SLOT_TIMEOUT);
+            self.slot_holders
+                .insert(store.clone(), now + START_SLOT_TIMEOUT);
         } else {
-            self.waiting.insert(store.clone());
+            self.waiting_stores.insert(store.clone());
         }
         has_slot
     }
 
     /// Postpones the expiry of the start slot of `store`, because its operation has made progress.
     pub(crate) fn extend_deadline(&mut self, now: Duration, store: &str) {
-        if let Some(until) = self.taken.get_mut(store) {
-            *until = now + SLOT_TIMEOUT;
+        if let Some(expires_at) = self.slot_holders.get_mut(store) {
+            *expires_at = now + START_SLOT_TIMEOUT;
         }
     }
 
     pub(crate) fn release(&mut self, store: &str) {
-        self.taken.remove(store);
-        self.waiting.remove(store);
+        self.slot_holders.remove(store);
+        self.waiting_stores.remove(store);
     }
 
-    /// Removes as many stores from the queue as there are free slots.
+    /// Removes as many stores from the queue as there are free slots, and returns them so that the
+    /// caller can wake them.
     pub(crate) fn dequeue_for_free_slots(&mut self, now: Duration) -> Vec<Name> {
-        (0..self.free_slots(now))
-            .map_while(|_| self.waiting.pop_first())
+        (0..self.count_free_slots(now))
+            .map_while(|_| self.waiting_stores.pop_first())
             .collect()
     }
 
-    fn free_slots(&mut self, now: Duration) -> usize {
-        self.taken.retain(|_, until| now < *until);
-        MAX_PARALLEL_STARTS - self.taken.len()
+    fn count_free_slots(&mut self, now: Duration) -> usize {
+        self.slot_holders.retain(|_, expires_at| now < *expires_at);
+        MAX_PARALLEL_STARTS - self.slot_holders.len()
     }
 }
 
@@ -67,7 +69,10 @@ mod tests {
         let mut slots = StartSlots::default();
         for n in 0..MAX_PARALLEL_STARTS + 2 {
             let store = format!("r{n}").into();
-            assert_eq!(slots.take(Duration::ZERO, &store), n < MAX_PARALLEL_STARTS);
+            assert_eq!(
+                slots.take_or_queue(Duration::ZERO, &store),
+                n < MAX_PARALLEL_STARTS
+            );
         }
         slots
     }
@@ -76,19 +81,25 @@ mod tests {
     fn released_start_slot_admits_exactly_one_waiting_store() {
         let (mut slots, now) = (full_slots(), Duration::from_secs(1));
         assert!(slots.dequeue_for_free_slots(now).is_empty());
-        assert!(slots.take(now, &"r0".into()), "it has its slot already");
+        assert!(
+            slots.take_or_queue(now, &"r0".into()),
+            "it has its slot already"
+        );
         slots.release("r0");
         assert_eq!(slots.dequeue_for_free_slots(now), ["r16".into()]);
-        assert!(slots.take(now, &"r16".into()));
-        assert!(!slots.take(now, &"r17".into()));
+        assert!(slots.take_or_queue(now, &"r16".into()));
+        assert!(!slots.take_or_queue(now, &"r17".into()));
     }
 
     #[test]
     fn a_slow_start_keeps_its_slot_and_a_stalled_one_does_not() {
         let mut slots = full_slots();
         for n in 1..MAX_PARALLEL_STARTS {
-            slots.extend_deadline(SLOT_TIMEOUT / 2, &format!("r{n}"));
+            slots.extend_deadline(START_SLOT_TIMEOUT / 2, &format!("r{n}"));
         }
-        assert_eq!(slots.dequeue_for_free_slots(SLOT_TIMEOUT), ["r16".into()]);
+        assert_eq!(
+            slots.dequeue_for_free_slots(START_SLOT_TIMEOUT),
+            ["r16".into()]
+        );
     }
 }

@@ -2,8 +2,9 @@
 //!
 //! Outside manual mode, a node that is Primary, has the store mounted or is starting it must have a
 //! deadline at which its containers are killed. [`QuorumEngine::poll_state_machine`] sets that
-//! deadline, which moves forward only while the node has quorum or nothing of the service. Without
-//! it, a node that has lost quorum could keep answering clients beside its successor.
+//! deadline, which moves forward only while the node has quorum or holds no part of the service.
+//! Without the deadline, a node that has lost quorum could keep answering clients beside its
+//! successor.
 //!
 //! A start must not promote this node while its vote is in doubt. The peer may then have kept
 //! quorum alone, and both nodes would write.
@@ -23,7 +24,12 @@ use crate::supervisor::node::Context;
 use crate::supervisor::service::Service;
 
 impl QuorumEngine {
-    pub(super) fn decide(&mut self, service: &mut Service, cx: &mut Context<'_>, drbd: &Drbd) {
+    pub(super) fn poll_and_act(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        drbd: &Drbd,
+    ) {
         let config = state_machine_config(service);
         // Evict the store if DRBD has demoted this node and the store is still mounted shortly
         // before the watchdog's deadline. The store cannot write any more, and the eviction kills
@@ -52,7 +58,7 @@ impl QuorumEngine {
         }
         if service.is_stopping()
             || matches!(
-                service.operation(),
+                service.current_operation(),
                 Some(Operation::Switch(_) | Operation::Examine)
             )
         {
@@ -104,28 +110,32 @@ impl QuorumEngine {
         &mut self,
         service: &mut Service,
         now: Duration,
-        seen: Observation,
+        observation: Observation,
     ) -> Action {
         let config = state_machine_config(service);
-        let action = self.state_machine.poll(now, &config, &seen);
-        if let Some(at) = self.state_machine.next_poll(now, &config, &seen) {
-            service.schedule.wake_at(now, at);
+        let action = self.state_machine.poll(now, &config, &observation);
+        if let Some(next_poll_at) = self.state_machine.next_poll(now, &config, &observation) {
+            service.schedule.wake_at(now, next_poll_at);
         }
         // A starting node needs the deadlines of a Primary, because the start may promote it before
         // the next reading of DRBD shows the new role.
-        let starting = service.is_starting() || action == Action::Take;
-        let may_answer_clients = seen.primary || self.local_state.mounted || starting;
+        let start_is_running_or_due = service.is_starting() || action == Action::Take;
+        let may_answer_clients =
+            observation.primary || self.local_state.mounted || start_is_running_or_due;
         set_kill_and_reset_deadline(
             service,
             may_answer_clients.then(|| self.state_machine.until(&config)),
         );
         // An unsafe `quorum` setting makes this node step down. While all nodes are connected DRBD
         // promotes no peer, so the containers may stop cleanly and need not be killed at once.
-        let connected = |drbd: &Drbd| drbd.connected() && !drbd.lacks_quorum();
-        let can_stop_cleanly = seen.quorum
+        let is_connected_with_quorum = |drbd: &Drbd| drbd.connected() && !drbd.lacks_quorum();
+        let can_stop_cleanly = observation.quorum
             || (self.quorum_setting_problem.is_some()
-                && service.drbd.as_deref().is_some_and(connected));
-        if action == Action::LetGo && (seen.served || !can_stop_cleanly) {
+                && service
+                    .drbd
+                    .as_deref()
+                    .is_some_and(is_connected_with_quorum));
+        if action == Action::LetGo && (observation.served || !can_stop_cleanly) {
             service.deadlines.silence = Some(Duration::ZERO);
         }
         action
@@ -137,9 +147,11 @@ impl QuorumEngine {
             && cx.take_start_slot(&service.name)
         {
             self.service_incomplete = true;
-            let reason = service
+            let start_reason = service
                 .failover_reason()
-                .map(|lost| format!("{lost}; it has no quorum, and was not fenced"))
+                .map(|disconnect_text| {
+                    format!("{disconnect_text}; it has no quorum, and was not fenced")
+                })
                 // No peer is disconnected, so this is no failover, and a switchover would have
                 // started the store without this agent. If a peer was active before, it must
                 // therefore have stepped down.
@@ -153,27 +165,27 @@ impl QuorumEngine {
                 cx,
                 Operation::Start {
                     epoch: None,
-                    routine: reason.is_none(),
+                    routine: start_reason.is_none(),
                     requested: false,
                     from: service.former_active_peer.clone(),
                 },
-                reason,
+                start_reason,
             );
         } else if !self.observation.primary && !service.is_starting() {
             service.clear_deadlines();
         }
     }
 
-    /// Whether this node may become Primary now. If it may not, sets the status to the reason.
+    /// Whether this node may become Primary now. If not, sets the status to the reason.
     fn may_promote(&mut self, service: &mut Service, cx: &mut Context<'_>) -> bool {
-        if let Some(line) = service.flap_guard.pause_status_text(cx.now) {
-            service.status.set_state(AgentState::Blocked, line);
+        if let Some(pause_text) = service.flap_guard.pause_status_text(cx.now) {
+            service.status.set_state(AgentState::Blocked, pause_text);
             return false;
         }
         // The last active node restarts its own service even while disarmed.
         let is_failover = self.setup.last_active.as_deref() != Some(cx.me());
         let status = &service.status;
-        let why_not = if self.disarmed_mode_queries.is_waiting(cx.now) {
+        let reason_not_to_promote = if self.disarmed_mode_queries.blocks_promotion(cx.now) {
             Some("checking whether the rejoined peers are disarmed".to_owned())
         } else if !is_failover {
             (cx.now < self.leave_store_to_peer_until)
@@ -184,7 +196,7 @@ impl QuorumEngine {
                 .clone()
                 .or_else(|| status.disarmed.as_ref().map(Disarmed::line))
         };
-        if let Some(why) = service.why_unavailable(cx).or(why_not) {
+        if let Some(why) = service.why_unavailable(cx).or(reason_not_to_promote) {
             service.report_not_ready(&why);
             return false;
         }
@@ -227,10 +239,11 @@ impl QuorumEngine {
     fn step_down(&self, service: &mut Service, cx: &mut Context<'_>, drbd: &Drbd) {
         let why = if let Some(problem) = &self.quorum_setting_problem {
             problem.clone()
-        } else if service.primary {
-            let lost = drbd.peers.iter().filter(|(_, peer)| !peer.connected());
-            let lost: Vec<_> = lost.map(|(name, _)| name.as_str()).collect();
-            format!("no quorum without {}", lost.join(", "))
+        } else if service.is_primary {
+            let disconnected_peers = drbd.peers.iter().filter(|(_, peer)| !peer.connected());
+            let disconnected_peers: Vec<_> =
+                disconnected_peers.map(|(name, _)| name.as_str()).collect();
+            format!("no quorum without {}", disconnected_peers.join(", "))
         } else {
             "DRBD demoted this node because a peer has newer data".to_owned()
         };

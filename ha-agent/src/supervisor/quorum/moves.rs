@@ -19,7 +19,7 @@ impl QuorumEngine {
         } else if self.failed_nodes.is_none() {
             self.failed_nodes = Some(FailedNodes::new());
             service.submit(cx, StoreJob::ReadFailedNodes);
-        } else if let (SwitchoverStage::Ready(to, cause), true) =
+        } else if let (SwitchoverStage::ReadyToBegin(to, cause), true) =
             (&self.switchover, service.is_idle())
         {
             self.begin_switch(service, cx, to.clone(), cause.clone());
@@ -82,14 +82,15 @@ impl QuorumEngine {
         else {
             return;
         };
-        let is_obstructed = matches!(failure.kind, FailureKind::NotBegun | FailureKind::InUse);
-        self.needs_journal_check |= !is_obstructed;
+        let stop_was_obstructed =
+            matches!(failure.kind, FailureKind::NotBegun | FailureKind::InUse);
+        self.needs_journal_check |= !stop_was_obstructed;
         service.switchover_failed(cause.kind, &format!("{to}: {}", failure.why));
         match (cause.kind, failure.kind) {
-            (kind, _) if is_obstructed => {
-                let is_locked = failure.kind == FailureKind::NotBegun;
+            (kind, _) if stop_was_obstructed => {
+                let store_is_locked = failure.kind == FailureKind::NotBegun;
                 if service.must_move_even_by_force(cx, kind)
-                    && !(is_locked && service.should_keep_waiting_for_lock(cx))
+                    && !(store_is_locked && service.should_keep_waiting_for_lock(cx))
                 {
                     self.ask_if_target_can_take_over(service, cx, &to, cause);
                 }
@@ -111,9 +112,9 @@ impl QuorumEngine {
         node: String,
         why: &str,
     ) {
-        let failed = self.failed_nodes.get_or_insert_default();
-        failed.insert(node, why.to_owned());
-        service.submit(cx, StoreJob::WriteFailedNodes(failed.clone()));
+        let failed_nodes = self.failed_nodes.get_or_insert_default();
+        failed_nodes.insert(node, why.to_owned());
+        service.submit(cx, StoreJob::WriteFailedNodes(failed_nodes.clone()));
     }
 
     pub(super) fn failed_nodes_written(&mut self, service: &mut Service, result: JobResult) {
@@ -123,12 +124,13 @@ impl QuorumEngine {
             if let Err(failure) = result {
                 tracing::warn!(resource = %service.name, "cannot record this node as failed: {}", failure.why);
             }
-            self.switchover = SwitchoverStage::Ready(to.clone(), cause.clone());
+            self.switchover = SwitchoverStage::ReadyToBegin(to.clone(), cause.clone());
             service.schedule.wake();
         }
     }
 
-    /// Switches over because the agent stops.
+    /// Begins a switchover to a peer because the agent is stopping, if the store is active on this
+    /// node.
     pub(super) fn switch_over_before_exit(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         if service.status.served_by.as_deref() != Some(cx.me()) {
             return;
@@ -137,7 +139,7 @@ impl QuorumEngine {
         let disarmed = service.status.disarmed.as_ref();
         match disarmed.map_or_else(
             || self.choose_target(service, None, cause.kind),
-            |d| Err(d.line()),
+            |disarmed_mode| Err(disarmed_mode.line()),
         ) {
             Ok(to) => self.begin_switch(service, cx, to, cause),
             Err(why) => service.switchover_failed(cause.kind, &why),
@@ -145,31 +147,34 @@ impl QuorumEngine {
     }
 
     /// Advances a system shutdown. The node leaves while it is connected, so that the peers keep
-    /// their quorum without it. Returns whether the last step has begun.
+    /// their quorum without it. Returns `true` once the stop has ended and, on a Secondary, taking
+    /// DRBD down has begun.
     pub(super) fn shut_down(&mut self, service: &mut Service, cx: &mut Context<'_>) -> bool {
-        let until = match self.shutdown {
+        let stay_active_until = match self.shutdown_stage {
             ShutdownStage::NotBegun => {
                 tracing::info!(resource = %service.name, "system shutdown: stopping cleanly");
-                self.vote.peer_unsure_of_quorum_until().unwrap_or_default()
+                self.vote_tracker
+                    .peer_unsure_of_quorum_until()
+                    .unwrap_or_default()
             }
-            ShutdownStage::Lingering(until) => until,
+            ShutdownStage::WaitingForPeerVote(stay_active_until) => stay_active_until,
             ShutdownStage::Stopping => {
-                if !service.primary {
+                if !service.is_primary {
                     service.begin_operation(cx, Operation::Down, None);
                 }
                 return true;
             }
         };
-        // Delay the shutdown while the peer is not sure that its quorum vote counts. It can become
-        // sure only while this node is active, and would otherwise never take over.
-        if self.serves_with_quorum && self.peer_doubts_its_vote && cx.now < until {
-            self.shutdown = ShutdownStage::Lingering(until);
+        // Delay the shutdown while the peer is not sure that its quorum vote counts. The peer can
+        // become sure only while this node is active, and would otherwise never take over.
+        if self.serves_with_quorum && self.peer_doubts_its_vote && cx.now < stay_active_until {
+            self.shutdown_stage = ShutdownStage::WaitingForPeerVote(stay_active_until);
             service.status.set_state(
                 AgentState::Stopping,
                 "staying active until the peer's quorum vote is sure to count",
             );
         } else {
-            self.shutdown = ShutdownStage::Stopping;
+            self.shutdown_stage = ShutdownStage::Stopping;
             service.begin_operation(cx, Operation::Stop, None);
         }
         false

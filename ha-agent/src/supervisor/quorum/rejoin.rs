@@ -78,7 +78,7 @@ impl DisarmedModeQueries {
         }
     }
 
-    pub(super) fn is_waiting(&self, now: Duration) -> bool {
+    pub(super) fn blocks_promotion(&self, now: Duration) -> bool {
         self.0
             .values()
             .any(|query| now < query.blocks_promotion_until)

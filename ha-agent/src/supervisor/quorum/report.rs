@@ -12,10 +12,11 @@ use crate::supervisor::kernel;
 use crate::supervisor::node::Context;
 use crate::supervisor::service::Service;
 
-/// How often DRBD is asked why this node has no quorum.
+/// How often a node without quorum attempts a promotion, only to get DRBD's explanation of why
+/// quorum is missing.
 const TRIAL_PROMOTION_INTERVAL: Duration = Duration::from_secs(10);
 
-const VOTE_PENDING: &str = "waiting until this node's quorum vote is sure to count";
+const VOTE_PENDING_TEXT: &str = "waiting until this node's quorum vote is sure to count";
 
 impl QuorumEngine {
     pub(super) fn report_roles(&mut self, service: &mut Service, cx: &Context<'_>, drbd: &Drbd) {
@@ -40,11 +41,11 @@ impl QuorumEngine {
         if status.served_by.is_some() {
             self.setup.last_active.clone_from(&status.served_by);
         }
-        let peers = drbd
+        let up_to_date_peers = drbd
             .copies()
             .filter(|(_, peer)| peer.is_up_to_date())
             .map(|(name, _)| name);
-        status.current = peers
+        status.current = up_to_date_peers
             .chain(drbd.all_disks(Disk::UpToDate).then(|| cx.me()))
             .map(str::to_owned)
             .collect();
@@ -71,26 +72,27 @@ impl QuorumEngine {
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,
-        why: WaitReason,
+        wait_reason: WaitReason,
         drbd: &Drbd,
     ) {
-        service.status.why = Some(why.as_str().to_owned());
-        if !matches!(why, WaitReason::NoQuorum | WaitReason::Refused) {
+        service.status.why = Some(wait_reason.as_str().to_owned());
+        if !matches!(wait_reason, WaitReason::NoQuorum | WaitReason::Refused) {
             self.promotion_refusal = None;
         }
-        match (why, drbd.primary_peer()) {
+        match (wait_reason, drbd.primary_peer()) {
             _ if service.is_starting() => {}
             (WaitReason::Serves, _) => service.report_running(),
-            (WaitReason::Served, Some(active)) => {
-                self.report_standby(service, cx.now, active, drbd)
+            (WaitReason::Served, Some(active_peer)) => {
+                self.report_standby(service, cx.now, active_peer, drbd)
             }
-            _ => service
-                .status
-                .set_state(AgentState::Waiting, self.describe_wait(service, why, drbd)),
+            _ => service.status.set_state(
+                AgentState::Waiting,
+                self.describe_wait(service, wait_reason, drbd),
+            ),
         }
         // A trial promotion makes DRBD explain why quorum is missing. It is skipped if only the
         // `quorum` setting is too weak, because the promotion would then succeed.
-        if why == WaitReason::NoQuorum
+        if wait_reason == WaitReason::NoQuorum
             && drbd.lacks_quorum()
             && service.may_start(cx.now)
             && cx.now >= self.next_trial_promotion_at
@@ -100,34 +102,34 @@ impl QuorumEngine {
         }
     }
 
-    fn report_standby(&self, service: &mut Service, now: Duration, active: &str, drbd: &Drbd) {
-        let (state, why) = if let Some(blocked) = service.flap_guard.pause_status_text(now) {
-            (AgentState::Blocked, blocked)
+    fn report_standby(&self, service: &mut Service, now: Duration, active_peer: &str, drbd: &Drbd) {
+        let (state, why) = if let Some(pause_text) = service.flap_guard.pause_status_text(now) {
+            (AgentState::Blocked, pause_text)
         } else if !drbd.all_disks(Disk::UpToDate) {
             (AgentState::StandbyNotReady, WaitReason::NotFit.to_string())
-        } else if self.vote.own_vote_is_in_doubt() {
-            (AgentState::StandbyNotReady, VOTE_PENDING.to_owned())
+        } else if self.vote_tracker.own_vote_is_in_doubt() {
+            (AgentState::StandbyNotReady, VOTE_PENDING_TEXT.to_owned())
         } else {
-            return service.status.set_standby(active);
+            return service.status.set_standby(active_peer);
         };
         service
             .status
-            .set_state(state, format!("active on {active}; {why}"));
+            .set_state(state, format!("active on {active_peer}; {why}"));
     }
 
     fn describe_wait(&self, service: &Service, why: WaitReason, drbd: &Drbd) -> String {
-        let name = &service.name;
+        let resource_name = &service.name;
         match (why, &self.promotion_refusal) {
             (WaitReason::NoQuorum, Some(refusal)) => format!(
                 "{why}: {refusal}. If the missing nodes are powered off, run `failover takeover \
-                 {name}` to confirm fencing and start here"
+                 {resource_name}` to confirm fencing and start here"
             ),
             (WaitReason::NotCounted, _) if drbd.connected() => {
-                format!("no active node; {VOTE_PENDING}")
+                format!("no active node; {VOTE_PENDING_TEXT}")
             }
             (WaitReason::NotCounted, _) => format!(
                 "{why}, so {} may still be active. If that node is permanently down, `failover \
-                 takeover {name}` explains how to start here",
+                 takeover {resource_name}` explains how to start here",
                 service.peers.join(", ")
             ),
             (WaitReason::Refused, Some(refusal)) => format!("{why}: {refusal}"),

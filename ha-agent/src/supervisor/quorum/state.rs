@@ -23,7 +23,7 @@ pub(super) enum SwitchoverStage {
     RecordingFailedNode(String, Cause),
     /// The write of the list of failed nodes has ended, and the switchover begins as soon as no
     /// operation is running.
-    Ready(String, Cause),
+    ReadyToBegin(String, Cause),
     /// The store cannot be stopped cleanly, so the target is asked whether it could take over. If
     /// it can, the recovery ladder frees the store by force.
     CheckingTarget(String, Cause),
@@ -36,18 +36,18 @@ pub(super) enum ShutdownStage {
     NotBegun,
     /// This node stays active until this time at most, so that the peer can become sure that its
     /// vote counts.
-    Lingering(Duration),
+    WaitingForPeerVote(Duration),
     Stopping,
 }
 
 pub(crate) struct QuorumEngine {
     pub(super) setup: QuorumSetup,
-    pub(super) has_data: bool,
+    pub(super) has_replica: bool,
     pub(super) state_machine: Agent,
     pub(super) observation: Observation,
     pub(super) local_state: LocalState,
     pub(super) local_state_due_at: Duration,
-    pub(super) vote: VoteTracker,
+    pub(super) vote_tracker: VoteTracker,
     /// The peer is not yet sure that its vote counts, so it would not take over if this node failed
     /// now.
     pub(super) peer_doubts_its_vote: bool,
@@ -56,13 +56,14 @@ pub(crate) struct QuorumEngine {
     pub(super) disarmed_mode_queries: DisarmedModeQueries,
     /// The service is fully started on this node, which has quorum.
     pub(super) serves_with_quorum: bool,
-    /// The last start has not completed, or containers were stopped since.
+    /// The service may be only partly running, because the last start has not completed or
+    /// containers were stopped since.
     pub(super) service_incomplete: bool,
     /// A command or a failed switchover has worked on the store. The operation journal must be read
     /// to learn whether that work was interrupted.
     pub(super) needs_journal_check: bool,
-    /// The agent has stopped the service. This overrides the ledger, which still records this node
-    /// as active if the stop could not write to it.
+    /// The agent has stopped the service. This flag overrides the ledger, which still records this
+    /// node as active if the stop could not write to it.
     pub(super) stopped_by_agent: bool,
     /// Why DRBD refused the last promotion.
     pub(super) promotion_refusal: Option<String>,
@@ -73,7 +74,7 @@ pub(crate) struct QuorumEngine {
     pub(super) switchover: SwitchoverStage,
     /// Until when this node leaves the store to a peer after a forced stop.
     pub(super) leave_store_to_peer_until: Duration,
-    pub(super) shutdown: ShutdownStage,
+    pub(super) shutdown_stage: ShutdownStage,
 }
 
 impl QuorumEngine {
@@ -97,7 +98,7 @@ impl QuorumEngine {
         }
         QuorumEngine {
             setup: setup.clone(),
-            has_data: service.resource.has_data(cx.me()),
+            has_replica: service.resource.has_data(cx.me()),
             state_machine: Agent::new(cx.now),
             observation: Observation::default(),
             local_state: LocalState {
@@ -106,7 +107,7 @@ impl QuorumEngine {
                 ..LocalState::default()
             },
             local_state_due_at: Duration::ZERO,
-            vote: VoteTracker::new(setup.counted, setup.detection),
+            vote_tracker: VoteTracker::new(setup.counted, setup.detection),
             peer_doubts_its_vote: false,
             quorum_setting_problem: None,
             disarmed_mode_queries: DisarmedModeQueries::default(),
@@ -119,7 +120,7 @@ impl QuorumEngine {
             failed_nodes: None,
             switchover: SwitchoverStage::None,
             leave_store_to_peer_until: Duration::ZERO,
-            shutdown: ShutdownStage::NotBegun,
+            shutdown_stage: ShutdownStage::NotBegun,
         }
     }
 
@@ -131,38 +132,41 @@ impl QuorumEngine {
         drbd: &Drbd,
         reading_age: Duration,
     ) -> Observation {
-        let nodes = service.resource.data_nodes();
-        self.quorum_setting_problem = kernel::quorum_setting_problem(drbd, nodes.len());
+        let replica_nodes = service.resource.data_nodes();
+        self.quorum_setting_problem = kernel::quorum_setting_problem(drbd, replica_nodes.len());
         self.peer_doubts_its_vote = self
-            .vote
+            .vote_tracker
             .peer_unsure_of_quorum_until()
             .is_some_and(|until| cx.now < until);
-        let preferred = nodes.iter().take_while(|node| **node != cx.me());
-        let preferred =
-            preferred.filter(|node| drbd.peers.get(**node).is_some_and(PeerFacts::is_up_to_date));
+        let more_preferred_nodes = replica_nodes.iter().take_while(|node| **node != cx.me());
+        let more_preferred_nodes = more_preferred_nodes
+            .filter(|node| drbd.peers.get(**node).is_some_and(PeerFacts::is_up_to_date));
         let quorum_lost_since_reading = reading_age > MAX_READING_INTERVAL
-            && cx.host.announced(&service.name).is_some_and(|a| !a.quorum);
-        let quorate = !drbd.lacks_quorum() && !quorum_lost_since_reading;
-        let local = &self.local_state;
+            && cx
+                .host
+                .announced(&service.name)
+                .is_some_and(|events| !events.quorum);
+        let drbd_has_quorum = !drbd.lacks_quorum() && !quorum_lost_since_reading;
+        let local_state = &self.local_state;
         Observation {
-            primary: service.primary,
-            quorum: quorate && self.quorum_setting_problem.is_none(),
+            primary: service.is_primary,
+            quorum: drbd_has_quorum && self.quorum_setting_problem.is_none(),
             fit: drbd
                 .volumes
                 .values()
-                .all(|v| matches!(v.disk, Disk::UpToDate | Disk::Consistent)),
-            uncounted: self.vote.own_vote_is_in_doubt(),
-            waits: !quorate && drbd.quorum.as_ref().is_some_and(|quorum| quorum.suspends),
-            left: (local.claimed && !self.stopped_by_agent) || local.mounted,
-            whole: local.claimed && local.mounted && !self.service_incomplete,
+                .all(|volume| matches!(volume.disk, Disk::UpToDate | Disk::Consistent)),
+            uncounted: self.vote_tracker.own_vote_is_in_doubt(),
+            waits: !drbd_has_quorum && drbd.quorum.as_ref().is_some_and(|quorum| quorum.suspends),
+            left: (local_state.claimed && !self.stopped_by_agent) || local_state.mounted,
+            whole: local_state.claimed && local_state.mounted && !self.service_incomplete,
             served: drbd.primary_peer().is_some(),
-            preferred: u32::try_from(preferred.count()).unwrap_or(u32::MAX),
+            preferred: u32::try_from(more_preferred_nodes.count()).unwrap_or(u32::MAX),
         }
     }
 }
 
 pub(super) fn state_machine_config(service: &Service) -> Config {
-    let automatic = service.automatic();
+    let automatic = service.automatic_settings();
     Config {
         grace: automatic.grace,
         turn: DELAY_PER_PREFERRED_NODE,
@@ -173,16 +177,16 @@ pub(super) fn state_machine_config(service: &Service) -> Config {
 
 /// Sets the time at which the host kills the containers and the watchdog resets the node. `None`
 /// lifts both deadlines.
-pub(super) fn set_kill_and_reset_deadline(service: &mut Service, at: Option<Duration>) {
+pub(super) fn set_kill_and_reset_deadline(service: &mut Service, deadline: Option<Duration>) {
     service.use_watchdog(
-        Duration::from_secs(service.automatic().lease.as_secs() / 2),
-        at,
+        Duration::from_secs(service.automatic_settings().lease.as_secs() / 2),
+        deadline,
     );
-    service.deadlines.silence = at;
+    service.deadlines.silence = deadline;
 }
 
-/// Whether DRBD has stopped connecting to a peer or the tiebreaker. It does so on both ends when an
-/// old Primary returns before it has stepped down.
+/// Whether DRBD has stopped connecting to a peer or the tiebreaker. DRBD does so on both ends of a
+/// connection when an old Primary returns before it has stepped down.
 pub(super) fn has_given_up_connecting(drbd: &Drbd) -> bool {
     drbd.given_up() || drbd.peers.values().any(PeerFacts::given_up)
 }

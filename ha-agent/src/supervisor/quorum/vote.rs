@@ -5,7 +5,7 @@
 //! promoted while its vote is in doubt, or both nodes could write.
 //!
 //! The result is saved in the state directory, because the next agent may start only after the peer
-//! is lost, and could then not find out.
+//! is lost, and could then not find out whether its vote counts.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::host::{EventCounts, StateFile};
 
 pub(super) struct VoteTracker {
     detection_time: Duration,
-    counted: Counted,
+    vote_state: Counted,
     /// The data generation for which this node's vote is sure to count ([`Counted::sure_of`]), as
     /// last passed on to be saved. The outer `None` means that this process has saved nothing yet.
     saved_generation: Option<Option<u64>>,
@@ -29,7 +29,7 @@ impl VoteTracker {
     pub(super) fn new(counted: Counted, detection_time: Duration) -> Self {
         VoteTracker {
             detection_time,
-            counted,
+            vote_state: counted,
             saved_generation: None,
             has_two_replicas: true,
         }
@@ -37,7 +37,7 @@ impl VoteTracker {
 
     /// Updates the vote from a reading of DRBD. Returns the state file to save for the next agent,
     /// if the result has changed.
-    pub(super) fn poll(
+    pub(super) fn update_from_reading(
         &mut self,
         now: Duration,
         drbd: &Drbd,
@@ -48,36 +48,48 @@ impl VoteTracker {
             .max(drbd.notices_within.unwrap_or_default());
         self.has_two_replicas = drbd.copies().count() == 1;
         let (_, peer) = drbd.copies().next().filter(|_| self.has_two_replicas)?;
-        let good = |disk| matches!(disk, Disk::UpToDate | Disk::Consistent);
+        let is_usable_disk = |disk| matches!(disk, Disk::UpToDate | Disk::Consistent);
         // A peer that was Inconsistent at the disconnect may have been a Primary that has since
         // caught up, so only Outdated proves that a disconnected peer is behind.
-        let outdated = peer.volumes.values().any(|v| v.disk == Disk::Outdated);
+        let peer_is_outdated = peer
+            .volumes
+            .values()
+            .any(|volume| volume.disk == Disk::Outdated);
         // The lowest bit of a current UUID only says whether a Primary created it, so that bit is
         // shifted out below.
-        let generations = drbd.volumes.values().filter_map(|v| v.current_uuid);
-        let seen = Pair {
+        let current_uuids = drbd
+            .volumes
+            .values()
+            .filter_map(|volume| volume.current_uuid);
+        let pair_state = Pair {
             serves: drbd.primary_with_quorum(),
-            good: !counts.held_back && drbd.volumes.values().all(|v| good(v.disk)),
+            good: !counts.held_back
+                && drbd
+                    .volumes
+                    .values()
+                    .all(|volume| is_usable_disk(volume.disk)),
             connected: peer.connected(),
             meetings: counts.meetings,
-            behind: outdated || (peer.connected() && peer.counted_out()),
+            behind: peer_is_outdated || (peer.connected() && peer.counted_out()),
             served: peer.role == Role::Primary,
-            generation: generations.fold(0, |all, uuid| all.rotate_left(1) ^ (uuid >> 1)),
+            generation: current_uuids
+                .fold(0, |combined, uuid| combined.rotate_left(1) ^ (uuid >> 1)),
         };
-        self.counted.poll(now, self.detection_time, &seen);
-        let sure = self.counted.sure_of();
-        (self.saved_generation.replace(sure) != Some(sure)).then_some(StateFile::Vote(sure))
+        self.vote_state.poll(now, self.detection_time, &pair_state);
+        let counted_generation = self.vote_state.sure_of();
+        (self.saved_generation.replace(counted_generation) != Some(counted_generation))
+            .then_some(StateFile::Vote(counted_generation))
     }
 
     /// Whether the peer may keep quorum without this node.
     pub(super) fn own_vote_is_in_doubt(&self) -> bool {
-        self.has_two_replicas && self.counted.sure_of().is_none()
+        self.has_two_replicas && self.vote_state.sure_of().is_none()
     }
 
     /// Until when the peer's agent may be unsure that its own quorum vote counts, and so would not
     /// take over, although its replica has all data.
     pub(super) fn peer_unsure_of_quorum_until(&self) -> Option<Duration> {
-        self.counted
+        self.vote_state
             .sure_there(self.detection_time)
             .filter(|_| self.has_two_replicas)
     }

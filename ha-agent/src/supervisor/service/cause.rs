@@ -1,4 +1,4 @@
-//! Why a store moves.
+//! The causes for which a store moves to another node.
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cause {

@@ -20,31 +20,31 @@ const MARKER_SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct DiskMarker {
     pub(crate) is_set: bool,
-    /// The value of `is_set` that the state directory has.
-    saved_value: bool,
+    /// The value of `is_set` that was last saved in the state directory.
+    saved_is_set: bool,
     /// When the next save may begin, or `Duration::MAX` while a save is running.
     next_save_at: Duration,
     changed_at: Duration,
     /// The agent is about to detach the disk. DRBD still shows the disk as good, which must not
     /// clear the marker.
-    pub(crate) detaching: bool,
+    pub(crate) detach_is_pending: bool,
 }
 
 impl DiskMarker {
     pub(super) fn new(is_set: bool) -> Self {
         DiskMarker {
             is_set,
-            saved_value: is_set,
+            saved_is_set: is_set,
             next_save_at: Duration::ZERO,
             changed_at: Duration::ZERO,
-            detaching: false,
+            detach_is_pending: false,
         }
     }
 
     pub(crate) fn save_ended(&mut self, now: Duration, is_set: bool, result: &JobResult) {
         self.next_save_at = now + RETRY_DELAY;
         if result.is_ok() {
-            (self.saved_value, self.next_save_at) = (is_set, now);
+            (self.saved_is_set, self.next_save_at) = (is_set, now);
         }
     }
 }
@@ -57,14 +57,14 @@ impl Service {
         if std::mem::replace(&mut marker.is_set, is_set) != is_set {
             marker.changed_at = cx.now;
         }
-        if marker.saved_value == is_set && marker.next_save_at != Duration::MAX {
+        if marker.saved_is_set == is_set && marker.next_save_at != Duration::MAX {
             return true;
         }
-        let is_overdue = cx.now >= marker.changed_at + MARKER_SAVE_TIMEOUT;
+        let save_is_overdue = cx.now >= marker.changed_at + MARKER_SAVE_TIMEOUT;
         if cx.now >= marker.next_save_at {
             marker.next_save_at = Duration::MAX;
             self.submit(cx, StoreJob::Save(StateFile::DiskFailed(is_set)));
         }
-        is_overdue
+        save_is_overdue
     }
 }

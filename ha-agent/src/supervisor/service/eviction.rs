@@ -1,4 +1,5 @@
-//! Gives a store up without stopping it: the containers are silenced, and its I/O fails.
+//! Evicts a store, which gives it up without a stop: its containers are killed, and its I/O is made
+//! to fail.
 //!
 //! An eviction counts as done only when its job has succeeded, and a failed job is retried. Only
 //! then is the watchdog's deadline lifted, because until then the containers may still answer
@@ -26,7 +27,7 @@ pub(crate) enum Eviction {
     #[default]
     None,
     /// The next attempt to evict the store is due at this time.
-    Due(Duration),
+    NextAttemptAt(Duration),
     Running,
     /// The store no longer answers clients or writes on this node, so the node needs no reset.
     Done {
@@ -38,7 +39,7 @@ impl Service {
     pub(crate) fn evict(&mut self, cx: &mut Context<'_>, why: &str) {
         if self.eviction == Eviction::None {
             warn!(resource = %self.name, "evicting the store: {why}");
-            self.eviction = Eviction::Due(cx.now);
+            self.eviction = Eviction::NextAttemptAt(cx.now);
             self.interrupt_operation(cx);
             self.continue_eviction(cx);
         }
@@ -46,7 +47,7 @@ impl Service {
 
     pub(crate) fn continue_eviction(&mut self, cx: &mut Context<'_>) {
         match &mut self.eviction {
-            Eviction::Due(at) if cx.now >= *at => {
+            Eviction::NextAttemptAt(at) if cx.now >= *at => {
                 (self.eviction, self.containers_killed) = (Eviction::Running, true);
                 self.submit(cx, StoreJob::Evict);
             }
@@ -60,14 +61,14 @@ impl Service {
 
     pub(crate) fn eviction_ended(&mut self, now: Duration, result: JobResult) {
         self.schedule.invalidate_readings();
-        self.retry_at = Duration::ZERO;
+        self.operation_retry_at = Duration::ZERO;
         self.eviction = match result {
             Ok(_) => Eviction::Done {
                 deactivate_at: now + DEACTIVATE_HOOK_DELAY,
             },
             Err(failure) => {
                 warn!(resource = %self.name, "cannot evict the store: {}", failure.why);
-                Eviction::Due(now + RETRY_DELAY)
+                Eviction::NextAttemptAt(now + RETRY_DELAY)
             }
         };
     }

@@ -14,7 +14,8 @@ use crate::host::FlapCounts;
 /// How long a failover or a power-on counts towards its limit.
 const FLAP_COUNT_WINDOW: Duration = Duration::from_secs(3600);
 
-/// How often fenced nodes are switched on within an hour. A node that keeps failing stays off.
+/// The maximum number of times that fenced nodes are switched on within an hour. A node that keeps
+/// failing stays off.
 const MAX_POWER_ONS: usize = 3;
 
 #[derive(Debug)]
@@ -23,7 +24,7 @@ pub(crate) struct FlapGuard {
     counts: FlapCounts,
     saved_counts: FlapCounts,
     /// Until when automatic starts are paused, and why.
-    pause: Option<(Duration, String)>,
+    start_pause: Option<(Duration, String)>,
 }
 
 impl FlapGuard {
@@ -36,13 +37,13 @@ impl FlapGuard {
                 ..saved_counts.clone()
             },
             saved_counts,
-            pause: None,
+            start_pause: None,
         }
     }
 
     /// Why automatic starts are paused at `now`, or `None` if they are not.
     pub(crate) fn pause_reason(&self, now: Duration) -> Option<&str> {
-        let pause = self.pause.as_ref().filter(|(until, _)| now < *until);
+        let pause = self.start_pause.as_ref().filter(|(until, _)| now < *until);
         pause.map(|(_, why)| why.as_str())
     }
 
@@ -59,7 +60,7 @@ impl FlapGuard {
         // Pause automatic starts. Adding 1 to the count makes the first pause twice as long as that
         // before a container restart, which leaves time to stop the store and for a peer to start
         // it.
-        self.pause = Some((
+        self.start_pause = Some((
             now + policy.pause(self.counts.failures.saturating_add(1)),
             why,
         ));
@@ -68,44 +69,56 @@ impl FlapGuard {
     /// Ends the pause and resets the count of failed starts, because the service runs on this node,
     /// whoever has started it. Earlier failovers still count towards their limit.
     pub(crate) fn note_service_running(&mut self) {
-        (self.pause, self.counts.failures) = (None, 0);
+        (self.start_pause, self.counts.failures) = (None, 0);
     }
 
-    /// Counts a failover, once for each `name`. If it would exceed `limit`, returns `false` and
-    /// pauses until the oldest counted failover has expired.
+    /// Counts a failover, once for each `attempt_id`. If the failover would exceed `limit`, returns
+    /// `false` and pauses until the oldest counted failover has expired.
     ///
-    /// `at` is the time of day, because no other clock lasts over a reboot. If that clock jumps,
-    /// failovers are forgotten too early.
+    /// `wall_clock` dates the failover, because no other clock lasts over a reboot. If that clock
+    /// jumps, failovers are forgotten too early.
     pub(crate) fn count_failover_within_limit(
         &mut self,
-        name: &str,
+        attempt_id: &str,
         now: Duration,
-        at: SystemTime,
+        wall_clock: SystemTime,
         limit: u32,
     ) -> bool {
-        let age = |then: &SystemTime| at.duration_since(*then).unwrap_or(FLAP_COUNT_WINDOW);
-        let all = &mut self.counts.takeovers;
-        all.retain(|(_, then)| age(then) < FLAP_COUNT_WINDOW);
-        if limit == 0 || all.iter().any(|(known, _)| known == name) {
+        let age_of = |counted_at: &SystemTime| {
+            wall_clock
+                .duration_since(*counted_at)
+                .unwrap_or(FLAP_COUNT_WINDOW)
+        };
+        let counted_failovers = &mut self.counts.takeovers;
+        counted_failovers.retain(|(_, counted_at)| age_of(counted_at) < FLAP_COUNT_WINDOW);
+        if limit == 0
+            || counted_failovers
+                .iter()
+                .any(|(counted_id, _)| counted_id == attempt_id)
+        {
             return true;
         }
-        if all.len() < limit as usize {
-            all.push((name.to_owned(), at));
+        if counted_failovers.len() < limit as usize {
+            counted_failovers.push((attempt_id.to_owned(), wall_clock));
             return true;
         }
-        let oldest = all
+        let oldest_failover_age = counted_failovers
             .iter()
-            .map(|(_, then)| age(then))
+            .map(|(_, counted_at)| age_of(counted_at))
             .max()
             .unwrap_or_default();
         let why = format!("this node has reached its failover limit ({limit} in an hour)");
-        self.pause = Some((now + FLAP_COUNT_WINDOW.saturating_sub(oldest), why));
+        self.start_pause = Some((
+            now + FLAP_COUNT_WINDOW.saturating_sub(oldest_failover_age),
+            why,
+        ));
         false
     }
 
-    /// Resets all counts, on an operator's request.
-    pub(crate) fn resume(&mut self) {
-        self.pause = None;
+    /// Ends the pause and resets the counts of failed starts, failovers and power-ons. The fenced
+    /// nodes that are to be switched on are kept.
+    pub(crate) fn reset_pause_and_counts(&mut self) {
+        self.start_pause = None;
         self.counts = FlapCounts {
             fenced: std::mem::take(&mut self.counts.fenced),
             ..FlapCounts::default()
@@ -117,18 +130,19 @@ impl FlapGuard {
         &mut self.counts.fenced
     }
 
-    pub(crate) fn may_switch_on(&mut self, at: SystemTime) -> bool {
-        let all = &mut self.counts.power_ons;
-        all.retain(|then| {
-            at.duration_since(*then)
+    pub(crate) fn may_switch_on(&mut self, wall_clock: SystemTime) -> bool {
+        let power_on_times = &mut self.counts.power_ons;
+        power_on_times.retain(|switched_on_at| {
+            wall_clock
+                .duration_since(*switched_on_at)
                 .is_ok_and(|age| age < FLAP_COUNT_WINDOW)
         });
-        all.len() < MAX_POWER_ONS
+        power_on_times.len() < MAX_POWER_ONS
     }
 
-    pub(crate) fn switched_on(&mut self, node: &str, at: SystemTime) {
+    pub(crate) fn note_node_switched_on(&mut self, node: &str, wall_clock: SystemTime) {
         if self.counts.fenced.remove(node) {
-            self.counts.power_ons.push(at);
+            self.counts.power_ons.push(wall_clock);
         }
     }
 
@@ -175,7 +189,7 @@ mod tests {
             assert_eq!(guard.pause_reason(until), None);
             restart(&mut guard);
         }
-        guard.resume();
+        guard.reset_pause_and_counts();
         assert_eq!(guard.take_unsaved_counts(), Some(FlapCounts::default()));
     }
 
@@ -207,7 +221,7 @@ mod tests {
         );
         assert_eq!(guard.pause_reason(minutes(70)), None);
         assert!(takes(guard, 7, 70) && !takes(guard, 9, 71));
-        guard.resume();
+        guard.reset_pause_and_counts();
         assert!(takes(guard, 9, 71) && takes(guard, 11, 72));
         assert!(takes(guard, 13, 5), "the clock was set back");
         assert!((0..100).all(|epoch| guard.count_failover_within_limit(

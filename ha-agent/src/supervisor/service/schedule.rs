@@ -28,12 +28,12 @@ enum ReadingFreshness {
 
 #[derive(Default)]
 pub(crate) struct Schedule {
-    freshness: ReadingFreshness,
+    reading_freshness: ReadingFreshness,
     /// The store needs a new reading, because its state may have changed since the last one began.
     needs_new_reading: bool,
     /// A reading that was started because of `needs_new_reading` is under way.
     new_reading_under_way: bool,
-    due_at: Duration,
+    step_due_at: Duration,
     /// Since when the store has waited for a reading of DRBD, and the time of its next step without
     /// a reading.
     reading_wait: Option<(Duration, Duration)>,
@@ -45,12 +45,12 @@ pub(crate) struct Schedule {
 
 impl Schedule {
     pub(crate) fn wake(&mut self) {
-        self.due_at = Duration::ZERO;
+        self.step_due_at = Duration::ZERO;
     }
 
     pub(crate) fn wake_at(&mut self, now: Duration, at: Duration) {
         if at > now {
-            self.due_at = self.due_at.min(at);
+            self.step_due_at = self.step_due_at.min(at);
         }
     }
 
@@ -63,7 +63,7 @@ impl Schedule {
     /// reading could show a peer as UpToDate that has missed writes since, and the peer would
     /// wrongly be recorded as current (rule 4 of `ha-arbiter`).
     pub(crate) fn invalidate_readings(&mut self) {
-        (self.freshness, self.needs_new_reading) = (ReadingFreshness::Stale, true);
+        (self.reading_freshness, self.needs_new_reading) = (ReadingFreshness::Stale, true);
     }
 
     pub(crate) fn awaits_new_reading(&self) -> bool {
@@ -73,8 +73,8 @@ impl Schedule {
     pub(crate) fn reading_began(&mut self, reading_includes_local_state: bool) {
         self.new_reading_under_way |= std::mem::take(&mut self.needs_new_reading);
         self.reading_includes_local_state = reading_includes_local_state;
-        if self.freshness == ReadingFreshness::Stale {
-            self.freshness = ReadingFreshness::Requested;
+        if self.reading_freshness == ReadingFreshness::Stale {
+            self.reading_freshness = ReadingFreshness::Requested;
         }
     }
 
@@ -83,18 +83,18 @@ impl Schedule {
         if std::mem::take(&mut self.new_reading_under_way) {
             self.wake();
         }
-        if self.freshness == ReadingFreshness::Requested {
-            self.freshness = ReadingFreshness::Fresh;
+        if self.reading_freshness == ReadingFreshness::Requested {
+            self.reading_freshness = ReadingFreshness::Fresh;
         }
     }
 
     pub(crate) fn is_due(&self, now: Duration) -> bool {
-        self.awaits_new_reading() || now >= self.due_at
+        self.awaits_new_reading() || now >= self.step_due_at
     }
 
-    pub(crate) fn accepts_reading(&self, is_new: bool, is_recent: bool) -> bool {
-        self.freshness == ReadingFreshness::Fresh
-            && (is_new || (is_recent && !self.awaits_new_reading()))
+    pub(crate) fn accepts_reading(&self, reading_is_new: bool, reading_is_recent: bool) -> bool {
+        self.reading_freshness == ReadingFreshness::Fresh
+            && (reading_is_new || (reading_is_recent && !self.awaits_new_reading()))
     }
 
     /// If a step without a reading of DRBD is due, returns how long the store has waited for a
@@ -109,15 +109,15 @@ impl Schedule {
         })
     }
 
-    pub(crate) fn begin_step(&mut self, next: Duration) {
-        (self.due_at, self.reading_wait) = (next, None);
+    pub(crate) fn begin_step(&mut self, next_step_at: Duration) {
+        (self.step_due_at, self.reading_wait) = (next_step_at, None);
     }
 
     pub(crate) fn next_step(&self, now: Duration) -> Duration {
         match self.reading_wait {
             Some((_, step_at)) => step_at,
             None if self.is_due(now) => now + MAX_READING_WAIT,
-            None => self.due_at,
+            None => self.step_due_at,
         }
     }
 }

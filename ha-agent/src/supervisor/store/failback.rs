@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use ha_failover::placement::{self, Automatic};
 
-/// The timer of a failback. It waits until the preferred node has been able to take over for the
-/// placement's `calm` time. If the store left that node again soon after the last failback, it
-/// waits twice as long as before.
+/// The timer of a failback. A failback waits until the preferred node has been able to take over
+/// for the placement's `calm` time. If the store left that node again soon after the last failback,
+/// the next failback waits twice as long as before.
 #[derive(Clone, Debug)]
-pub(super) struct Failback {
+pub(super) struct FailbackTimer {
     /// How long the preferred node must be eligible, or `None` if failback is disabled.
     required_calm_time: Option<Duration>,
-    healthy_since: Option<Duration>,
+    failback_possible_since: Option<Duration>,
     /// When the last failback was due, and how long the wait before it was.
     last_failback: Option<(Duration, Duration)>,
 }
 
-impl Failback {
+impl FailbackTimer {
     pub(super) fn new(automatic: &Automatic) -> Self {
         let is_enabled = automatic.failback == placement::Failback::WhenCalm;
-        Failback {
+        FailbackTimer {
             required_calm_time: is_enabled.then_some(automatic.calm),
-            healthy_since: None,
+            failback_possible_since: None,
             last_failback: None,
         }
     }
@@ -30,23 +30,27 @@ impl Failback {
         self.required_calm_time.is_some()
     }
 
-    /// Whether a failback is due at `now`. `healthy` means that the service runs well on this node
-    /// and that the preferred node could take it over.
-    pub(super) fn observe(&mut self, now: Duration, healthy: bool) -> bool {
-        let Some(calm) = self.required_calm_time.filter(|_| healthy) else {
-            self.healthy_since = None;
+    /// Whether a failback is due at `now`. `can_fail_back` means that the service runs well on this
+    /// node and that the preferred node could take it over.
+    pub(super) fn poll_is_due(&mut self, now: Duration, can_fail_back: bool) -> bool {
+        let Some(calm_time) = self.required_calm_time.filter(|_| can_fail_back) else {
+            self.failback_possible_since = None;
             return false;
         };
-        let since = *self.healthy_since.get_or_insert(now);
-        let wait = match self.last_failback {
-            Some((at, waited)) if since < at + 2 * waited => 2 * waited,
-            _ => calm,
+        let possible_since = *self.failback_possible_since.get_or_insert(now);
+        let required_wait = match self.last_failback {
+            Some((last_failback_at, last_wait))
+                if possible_since < last_failback_at + 2 * last_wait =>
+            {
+                2 * last_wait
+            }
+            _ => calm_time,
         };
-        if now < since + wait {
+        if now < possible_since + required_wait {
             return false;
         }
-        self.healthy_since = None;
-        self.last_failback = Some((now, wait));
+        self.failback_possible_since = None;
+        self.last_failback = Some((now, required_wait));
         true
     }
 }
@@ -55,10 +59,10 @@ impl Failback {
 mod tests {
     use super::*;
 
-    fn failback(calm: Option<u64>) -> Failback {
-        Failback {
+    fn failback(calm: Option<u64>) -> FailbackTimer {
+        FailbackTimer {
             required_calm_time: calm.map(Duration::from_secs),
-            healthy_since: None,
+            failback_possible_since: None,
             last_failback: None,
         }
     }
@@ -68,7 +72,7 @@ mod tests {
         let moves = |calm: Option<u64>, healthy: &dyn Fn(u64) -> bool| {
             let mut failback = failback(calm);
             let moves =
-                |second: &u64| failback.observe(Duration::from_secs(*second), healthy(*second));
+                |second: &u64| failback.poll_is_due(Duration::from_secs(*second), healthy(*second));
             (0..150).filter(moves).collect::<Vec<_>>()
         };
         assert_eq!(moves(None, &|_| true), [0; 0]);
@@ -85,17 +89,17 @@ mod tests {
         let mut waited = Vec::new();
         for _ in 0..4 {
             let begun = at;
-            while !failback.observe(Duration::from_secs(at), true) {
+            while !failback.poll_is_due(Duration::from_secs(at), true) {
                 at += 1;
             }
             waited.push(at - begun);
-            failback.observe(Duration::from_secs(at + 1), false);
+            failback.poll_is_due(Duration::from_secs(at + 1), false);
             at += 10;
         }
         assert_eq!(waited, [100, 200, 400, 800]);
         // The last failback has lasted, so the wait is back to its first length.
         at += 2000;
-        assert!(!failback.observe(Duration::from_secs(at), true));
-        assert!(failback.observe(Duration::from_secs(at + 100), true));
+        assert!(!failback.poll_is_due(Duration::from_secs(at), true));
+        assert!(failback.poll_is_due(Duration::from_secs(at + 100), true));
     }
 }

@@ -1,4 +1,4 @@
-//! Probes a store's containers and disk. It restarts containers and detaches a bad disk, and
+//! Probes a store's containers and disk, restarts failed containers, detaches a bad disk, and
 //! reports the faults that only a move can repair.
 //!
 //! A disk is detached only while a connected peer is UpToDate, because the store would otherwise
@@ -10,7 +10,7 @@ use std::time::Duration;
 use ha_failover::facts::Disk;
 use tracing::{debug, warn};
 
-use super::restart::Restarts;
+use super::restart::ContainerRestarts;
 use crate::host::{JobResult, Operation, Output, ProbeFailures, StorageFault, StoreJob};
 use crate::supervisor::engine::Engine;
 use crate::supervisor::node::{Context, next_multiple};
@@ -24,22 +24,22 @@ const FAILED_PROBES_BEFORE_DETACH: u32 = 2;
 const STANDBY_DETACH_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-struct Probe {
+struct ProbeState {
     due_at: Duration,
-    running: bool,
+    job_is_running: bool,
     /// An operation, a command or a change of role or settings may have affected the containers
     /// since the probe began, so its result is ignored.
     result_is_stale: bool,
 }
 
-pub(super) struct Health {
+pub(super) struct HealthMonitor {
     /// This store's offset in the probe interval, which spreads the probes of many stores.
     probe_offset: Duration,
-    containers: Probe,
-    storage: Probe,
-    restarts: Restarts,
-    /// The result of the last container probe. It waits for the next step, whose reading shows
-    /// whether a command is working on the containers.
+    container_probe: ProbeState,
+    storage_probe: ProbeState,
+    restarts: ContainerRestarts,
+    /// The result of the last container probe. The result is acted on only in the next step, whose
+    /// reading shows whether a command is working on the containers.
     pending_probe_result: Option<ProbeFailures>,
     /// A container probe has completed, and nothing else has worked on the containers since it
     /// began.
@@ -50,16 +50,16 @@ pub(super) struct Health {
     failed_disk_probes: u32,
     first_disk_failure_at: Duration,
     last_disk_failure_at: Duration,
-    detaching: bool,
+    detach_is_running: bool,
 }
 
-impl Health {
+impl HealthMonitor {
     pub(super) fn new(index: usize) -> Self {
-        Health {
+        HealthMonitor {
             probe_offset: Duration::from_secs(index as u64),
-            containers: Probe::default(),
-            storage: Probe::default(),
-            restarts: Restarts::default(),
+            container_probe: ProbeState::default(),
+            storage_probe: ProbeState::default(),
+            restarts: ContainerRestarts::default(),
             pending_probe_result: None,
             has_fresh_container_probe: false,
             container_fault: None,
@@ -67,27 +67,27 @@ impl Health {
             failed_disk_probes: 0,
             first_disk_failure_at: Duration::ZERO,
             last_disk_failure_at: Duration::ZERO,
-            detaching: false,
+            detach_is_running: false,
         }
     }
 
     /// Forgets the containers' restart counts and faults, and asks for a new probe.
-    pub(super) fn reset(&mut self) {
+    pub(super) fn reset_container_health(&mut self) {
         self.restarts.reset_after_move();
         (self.pending_probe_result, self.container_fault) = (None, None);
         self.storage_fault
             .take_if(|(fault, _)| *fault == StorageFault::ReadOnly);
-        self.containers.result_is_stale = true;
+        self.container_probe.result_is_stale = true;
         self.probe_containers_now();
     }
 
     pub(super) fn reset_including_backoff(&mut self) {
-        self.restarts = Restarts::default();
-        self.reset();
+        self.restarts = ContainerRestarts::default();
+        self.reset_container_health();
     }
 
     pub(super) fn probe_containers_now(&mut self) {
-        self.containers.due_at = Duration::ZERO;
+        self.container_probe.due_at = Duration::ZERO;
     }
 
     pub(super) fn restart_timed_out(&mut self, container: &str, why: &str) {
@@ -96,16 +96,20 @@ impl Health {
     }
 
     /// The current fault of the store that only a move can repair, if there is one.
-    pub(super) fn fault(&self, service: &Service, cx: &Context<'_>) -> Option<Cause> {
-        if service.automatic().failed_probes == 0 {
+    pub(super) fn fault_requiring_move(
+        &self,
+        service: &Service,
+        cx: &Context<'_>,
+    ) -> Option<Cause> {
+        if service.automatic_settings().failed_probes == 0 {
             return None;
         }
-        if let Some(stuck) = self
+        if let Some(stuck_cause) = self
             .container_fault
             .as_ref()
             .filter(|cause| cause.kind == CauseKind::Stuck)
         {
-            return Some(stuck.clone());
+            return Some(stuck_cause.clone());
         }
         if let Some((StorageFault::ReadOnly, why)) = &self.storage_fault {
             return Some(Cause::new(CauseKind::ReadOnly, why));
@@ -117,11 +121,11 @@ impl Health {
                 why.unwrap_or("the local disk has failed or was detached"),
             ));
         }
-        let network = cx
+        let network_fault = cx
             .node
             .networks
             .persistent_network_fault(cx.now, &service.networks);
-        network
+        network_fault
             .map(|why| Cause::new(CauseKind::Network, why))
             .or_else(|| self.container_fault.clone())
     }
@@ -129,51 +133,52 @@ impl Health {
     /// Probes the disk and the file system, and detaches a disk that keeps failing. This runs on
     /// standbys too, because a hung disk there stalls the active node's writes.
     pub(super) fn watch_storage(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        service.disk_marker.detaching = self.detaching;
+        service.disk_marker.detach_is_pending = self.detach_is_running;
         if service.drbd.is_none() || lacks_disk(service) {
             (self.failed_disk_probes, service.disk_fault) = (0, None);
             // Without a local disk a standby has nothing to probe. A Primary goes on probing,
             // because a file system that runs on a peer's disk can still become read-only.
-            if !service.primary {
+            if !service.is_primary {
                 return;
             }
         }
-        let mut tolerated_time = match self.storage_fault {
+        let mut time_before_detach = match self.storage_fault {
             Some((StorageFault::DiskHung, _)) => service.resource.disk_timeout(),
             _ => Duration::ZERO,
         };
-        if !service.primary {
-            tolerated_time = tolerated_time.saturating_add(STANDBY_DETACH_DELAY);
+        if !service.is_primary {
+            time_before_detach = time_before_detach.saturating_add(STANDBY_DETACH_DELAY);
         }
         if self.failed_disk_probes >= FAILED_PROBES_BEFORE_DETACH
-            && self.last_disk_failure_at - self.first_disk_failure_at >= tolerated_time
-            && !self.detaching
+            && self.last_disk_failure_at - self.first_disk_failure_at >= time_before_detach
+            && !self.detach_is_running
         {
-            self.detach(service, cx);
+            self.detach_local_disk(service, cx);
         }
-        if self.storage.due_at.is_zero() {
-            self.storage.due_at = self.next_probe_time(service, cx.now);
+        if self.storage_probe.due_at.is_zero() {
+            self.storage_probe.due_at = self.next_probe_time(service, cx.now);
         }
-        if !self.storage.running && cx.now >= self.storage.due_at {
-            (self.storage.running, self.storage.due_at) =
+        if !self.storage_probe.job_is_running && cx.now >= self.storage_probe.due_at {
+            (self.storage_probe.job_is_running, self.storage_probe.due_at) =
                 (true, self.next_probe_time(service, cx.now));
             let has_disk = !lacks_disk(service);
             service.submit(cx, StoreJob::ProbeStorage { has_disk });
         }
     }
 
-    /// Detaches the local disk if a connected peer is UpToDate. With etcd it first waits a limited
-    /// time for the disk marker to be saved, so that a crash after the detach does not leave a
-    /// stale disk unmarked.
-    fn detach(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+    /// Detaches the local disk if a connected peer is UpToDate. With etcd, the detach first waits a
+    /// limited time for the disk marker to be saved, so that a crash after the detach does not
+    /// leave a stale disk unmarked.
+    fn detach_local_disk(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         let has_other_replica = (service.drbd.iter().flat_map(|drbd| drbd.copies()))
             .any(|(_, peer)| peer.connected() && peer.all_disks(Disk::UpToDate));
         if !has_other_replica {
             return;
         }
-        service.disk_marker.detaching = true;
+        service.disk_marker.detach_is_pending = true;
         if service.resource.by_quorum() || service.set_disk_marker(cx, true) {
-            (self.failed_disk_probes, self.detaching) = (FAILED_PROBES_BEFORE_DETACH - 1, true);
+            (self.failed_disk_probes, self.detach_is_running) =
+                (FAILED_PROBES_BEFORE_DETACH - 1, true);
             service.submit(cx, StoreJob::Detach);
         }
     }
@@ -184,7 +189,7 @@ impl Health {
         now: Duration,
         result: JobResult,
     ) {
-        self.storage.running = false;
+        self.storage_probe.job_is_running = false;
         let Ok(Output::Storage(fault)) = result else {
             return;
         };
@@ -202,7 +207,7 @@ impl Health {
                 }
                 (self.failed_disk_probes, self.last_disk_failure_at) =
                     (self.failed_disk_probes + 1, now);
-                self.storage.due_at = now + Duration::from_secs(1);
+                self.storage_probe.due_at = now + Duration::from_secs(1);
             }
             _ => self.failed_disk_probes = 0,
         }
@@ -214,7 +219,7 @@ impl Health {
     }
 
     pub(super) fn detach_ended(&mut self, service: &mut Service, result: JobResult) {
-        self.detaching = false;
+        self.detach_is_running = false;
         service.schedule.invalidate_readings();
         match result {
             Ok(_) => {
@@ -232,18 +237,20 @@ impl Health {
     /// Returns whether a peer stalls the writes. Disconnects that peer once its own agent has had
     /// enough time to detach its disk.
     pub(super) fn handle_stalling_peer(&self, service: &mut Service, cx: &mut Context<'_>) -> bool {
-        let Some((peer, since)) = service.stalling_peer.clone() else {
+        let Some((peer, stalling_since)) = service.stalling_peer.clone() else {
             return false;
         };
         service.degraded_reason = Some(format!(
             "{peer} does not acknowledge writes, so failed health checks do not count"
         ));
         service.report_running();
-        let tolerated_time = service
+        let time_before_disconnect = service
             .resource
             .disk_timeout()
             .saturating_add(3 * STANDBY_DETACH_DELAY);
-        if cx.now.saturating_sub(since) >= tolerated_time && service.status.engine.is_none() {
+        if cx.now.saturating_sub(stalling_since) >= time_before_disconnect
+            && service.status.engine.is_none()
+        {
             service.reset_connection(cx, &peer, "no acknowledgement");
         }
         true
@@ -252,7 +259,7 @@ impl Health {
     pub(super) fn pause_container_probes(&mut self, service: &mut Service) {
         self.has_fresh_container_probe = false;
         (
-            self.containers.result_is_stale,
+            self.container_probe.result_is_stale,
             self.pending_probe_result,
             service.stalling_peer,
         ) = (true, None, None);
@@ -268,10 +275,13 @@ impl Health {
         if let Some(failures) = self.pending_probe_result.take() {
             self.act_on_probe_result(service, engine, cx, &failures);
         }
-        if service.is_idle() && !self.containers.running && cx.now >= self.containers.due_at {
-            self.containers = Probe {
+        if service.is_idle()
+            && !self.container_probe.job_is_running
+            && cx.now >= self.container_probe.due_at
+        {
+            self.container_probe = ProbeState {
                 due_at: self.next_probe_time(service, cx.now),
-                running: true,
+                job_is_running: true,
                 result_is_stale: false,
             };
             service.submit(cx, StoreJob::ProbeContainers);
@@ -284,10 +294,12 @@ impl Health {
         now: Duration,
         result: JobResult,
     ) {
-        (self.containers.running, self.has_fresh_container_probe) =
-            (false, !self.containers.result_is_stale);
+        (
+            self.container_probe.job_is_running,
+            self.has_fresh_container_probe,
+        ) = (false, !self.container_probe.result_is_stale);
         match result {
-            _ if self.containers.result_is_stale => {}
+            _ if self.container_probe.result_is_stale => {}
             Ok(Output::Containers(failures)) => {
                 if !failures.is_empty() {
                     service.schedule.invalidate_readings();
@@ -295,11 +307,11 @@ impl Health {
                 (self.pending_probe_result, service.stalling_peer) = (Some(failures), None);
             }
             Ok(Output::Stalled(peer)) => {
-                let known = service
+                let same_stalling_peer = service
                     .stalling_peer
                     .take()
-                    .filter(|(known, _)| *known == peer);
-                service.stalling_peer = known.or(Some((peer, now)));
+                    .filter(|(name, _)| *name == peer);
+                service.stalling_peer = same_stalling_peer.or(Some((peer, now)));
             }
             _ => {}
         }
@@ -312,8 +324,12 @@ impl Health {
         cx: &mut Context<'_>,
         failures: &ProbeFailures,
     ) {
-        let names = service.resource.containers.iter().map(|c| &c.name);
-        service.status.ready = names
+        let container_names = service
+            .resource
+            .containers
+            .iter()
+            .map(|container| &container.name);
+        service.status.ready = container_names
             .map(|name| (name.clone(), !failures.contains_key(name)))
             .collect();
         if failures.is_empty() {
@@ -324,17 +340,20 @@ impl Health {
             // hang on that disk too.
             return;
         }
-        let recovery =
-            self.restarts
-                .observe(&service.policy(), &service.resource, cx.now, failures);
-        if recovery.clear_failed_nodes {
+        let recovery = self.restarts.choose_recovery_actions(
+            &service.recovery_policy(),
+            &service.resource,
+            cx.now,
+            failures,
+        );
+        if recovery.may_retry_failed_nodes {
             engine.clear_failed_nodes(service, cx);
         }
-        if let Some(why) = recovery.relocate {
+        if let Some(why) = recovery.relocation_reason {
             self.container_fault
                 .get_or_insert(Cause::new(CauseKind::Container, why));
         }
-        if let Some((container, why)) = recovery.restart {
+        if let Some((container, why)) = recovery.container_to_restart {
             warn!(resource = %service.name, "restarting container {container}: {why}");
             let reason = format!("container {container}: {why}");
             service.begin_operation(cx, Operation::Restart(container), Some(reason));
@@ -347,7 +366,10 @@ impl Health {
     }
 
     fn next_probe_time(&self, service: &Service, now: Duration) -> Duration {
-        next_multiple(now + self.probe_offset, service.automatic().probe_every) - self.probe_offset
+        next_multiple(
+            now + self.probe_offset,
+            service.automatic_settings().probe_every,
+        ) - self.probe_offset
     }
 }
 

@@ -1,5 +1,5 @@
-//! The last rungs of recovery, for a store that cannot be stopped cleanly: a forced stop, and then
-//! an eviction.
+//! The recovery ladder: frees a store that cannot be stopped cleanly, first by a forced stop and
+//! then by an eviction.
 //!
 //! The escalation begins only if the cluster is armed and a peer can take over, because it kills
 //! the containers and would otherwise only end whatever service is left. A step also evicts the
@@ -19,8 +19,8 @@ const FORCED_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct RecoveryLadder {
-    /// When the store is evicted. It is set while the containers are silenced and forced stops are
-    /// attempted.
+    /// When the store is to be evicted. The time is set while the containers are killed and forced
+    /// stops are attempted.
     evict_at: Option<Duration>,
 }
 
@@ -31,7 +31,7 @@ impl RecoveryLadder {
         engine: &mut dyn Engine,
         cx: &mut Context<'_>,
     ) {
-        let Some(why) = service.stuck_reason.clone() else {
+        let Some(stuck_reason) = service.stuck_reason.clone() else {
             (self.evict_at, service.forced_recovery_active) = (None, false);
             return;
         };
@@ -39,8 +39,8 @@ impl RecoveryLadder {
             Some(disarmed) => Err(disarmed.line()),
             None => engine.choose_target(service, None, CauseKind::Stuck),
         };
-        if let (None, Err(no)) = (self.evict_at, &target) {
-            service.degraded_reason = Some(format!("{why}; {no}"));
+        if let (None, Err(why_no_target)) = (self.evict_at, &target) {
+            service.degraded_reason = Some(format!("{stuck_reason}; {why_no_target}"));
             return;
         }
         let evict_at = *self.evict_at.get_or_insert_with(|| {
@@ -56,24 +56,25 @@ impl RecoveryLadder {
         });
         service.forced_recovery_active = true;
         service.schedule.wake_at(cx.now, evict_at);
-        let cause = Cause::new(CauseKind::Stuck, &why);
-        let reason = cause.reason(cx.me());
+        let cause = Cause::new(CauseKind::Stuck, &stuck_reason);
+        let stop_reason = cause.reason(cx.me());
         if let Ok(to) = &target {
             engine.yield_to(service, cx, to, cause);
             if cx.now >= evict_at {
-                service.evict(cx, &why);
+                service.evict(cx, &stuck_reason);
             }
         }
         if !service.is_evicting() {
-            service.step_down(cx, &why, true, Some(reason));
-            let text = format!(
-                "{why}; {}",
+            service.step_down(cx, &stuck_reason, true, Some(stop_reason));
+            let status_text = format!(
+                "{stuck_reason}; {}",
                 target.err().as_deref().unwrap_or("stopping by force")
             );
-            service
-                .status
-                .set_state(AgentState::Stopping, format!("stepping down: {text}"));
-            service.degraded_reason = Some(text);
+            service.status.set_state(
+                AgentState::Stopping,
+                format!("stepping down: {status_text}"),
+            );
+            service.degraded_reason = Some(status_text);
         }
     }
 }

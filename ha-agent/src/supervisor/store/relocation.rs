@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use super::failback::Failback;
+use super::failback::FailbackTimer;
 use crate::host::{JobResult, StoreJob};
 use crate::supervisor::engine::Engine;
 use crate::supervisor::node::Context;
 use crate::supervisor::service::{Cause, CauseKind, Service};
 
-/// The pause before a second move for the same kind of fault. It doubles up to the placement's
-/// `calm` time, so that a fault which recurs on every node cannot bounce the store between them.
+/// The pause before a second move for the same kind of fault. The pause doubles up to the
+/// placement's `calm` time, so that a fault which recurs on every node cannot bounce the store
+/// between them.
 const INITIAL_PAUSE_BETWEEN_MOVES: Duration = Duration::from_secs(15);
 
 /// The pause before a switchover that found the store locked is attempted again.
@@ -21,9 +22,9 @@ const LOCKED_STORE_PAUSE: Duration = Duration::from_secs(5);
 
 pub(super) struct Relocation {
     /// When each kind of fault last caused a move, and the pause after it.
-    attempts: BTreeMap<CauseKind, (Duration, Duration)>,
+    last_move_by_cause: BTreeMap<CauseKind, (Duration, Duration)>,
     last_target: Option<String>,
-    failback: Failback,
+    failback_timer: FailbackTimer,
     /// The check of a switchover to the preferred node has passed, so the next step may fail back.
     failback_approved: bool,
 }
@@ -31,15 +32,15 @@ pub(super) struct Relocation {
 impl Relocation {
     pub(super) fn new(service: &Service) -> Self {
         Relocation {
-            attempts: BTreeMap::new(),
+            last_move_by_cause: BTreeMap::new(),
             last_target: None,
-            failback: Failback::new(service.automatic()),
+            failback_timer: FailbackTimer::new(service.automatic_settings()),
             failback_approved: false,
         }
     }
 
-    pub(super) fn retry_now(&mut self) {
-        self.attempts.clear();
+    pub(super) fn clear_move_pauses(&mut self) {
+        self.last_move_by_cause.clear();
     }
 
     pub(super) fn move_away_from_fault(
@@ -49,11 +50,12 @@ impl Relocation {
         cx: &mut Context<'_>,
         cause: Cause,
     ) {
-        let mut last_attempt = self.attempts.get(&cause.kind).copied();
-        // If the last switchover found the store locked, it has moved nothing. Forget that attempt
-        // after [`LOCKED_STORE_PAUSE`], so that the longer pause between moves does not apply.
-        last_attempt
-            .take_if(|(at, _)| service.lock_wait.is_some() && cx.now >= *at + LOCKED_STORE_PAUSE);
+        let mut last_attempt = self.last_move_by_cause.get(&cause.kind).copied();
+        // A switchover that found the store locked has moved nothing. Forget that attempt after
+        // [`LOCKED_STORE_PAUSE`], so that the longer pause between moves does not apply.
+        last_attempt.take_if(|(attempted_at, _)| {
+            service.lock_wait.is_some() && cx.now >= *attempted_at + LOCKED_STORE_PAUSE
+        });
         // Try the next peer if the switchover to the last target has failed, or if a failing
         // container has come here from that peer.
         let failed_peer = self
@@ -64,37 +66,45 @@ impl Relocation {
                 .last_active_peer
                 .as_ref()
                 .filter(|_| cause.kind == CauseKind::Container));
-        let mut later_peers = service
+        let mut peers_after_failed_peer = service
             .peers
             .iter()
             .skip_while(|peer| Some(*peer) != failed_peer)
             .skip(1);
-        let next =
-            later_peers.find_map(|peer| engine.choose_target(service, Some(peer), cause.kind).ok());
-        let obstacle = match next
+        let next_target = peers_after_failed_peer
+            .find_map(|peer| engine.choose_target(service, Some(peer), cause.kind).ok());
+        let why_store_stays = match next_target
             .map_or_else(|| engine.choose_target(service, None, cause.kind), Ok)
         {
             Err(why_no_target) => why_no_target,
-            Ok(_) if last_attempt.is_some_and(|(at, pause)| cx.now < at + pause) => {
+            Ok(_)
+                if last_attempt
+                    .is_some_and(|(attempted_at, pause)| cx.now < attempted_at + pause) =>
+            {
                 let error = service.switchover_error.as_deref();
                 error
                     .unwrap_or("it moved for the same reason a moment ago")
                     .to_owned()
             }
             Ok(to) => {
-                let calm = service.automatic().calm.max(INITIAL_PAUSE_BETWEEN_MOVES);
+                let calm_time = service
+                    .automatic_settings()
+                    .calm
+                    .max(INITIAL_PAUSE_BETWEEN_MOVES);
                 let pause = match last_attempt {
-                    Some((at, pause)) if cx.now < at + pause + calm => calm.min(2 * pause),
+                    Some((attempted_at, pause)) if cx.now < attempted_at + pause + calm_time => {
+                        calm_time.min(2 * pause)
+                    }
                     _ => INITIAL_PAUSE_BETWEEN_MOVES,
                 };
-                self.attempts.insert(cause.kind, (cx.now, pause));
+                self.last_move_by_cause.insert(cause.kind, (cx.now, pause));
                 warn!(resource = %service.name, "requesting a switchover to {to}: {}", cause.text);
                 service.switchover_error = None;
                 self.last_target = Some(to.clone());
                 return engine.switch_over(service, cx, &to, cause);
             }
         };
-        service.degraded_reason = Some(format!("{}; {obstacle}", cause.text));
+        service.degraded_reason = Some(format!("{}; {why_store_stays}", cause.text));
         service.report_running();
     }
 
@@ -103,17 +113,17 @@ impl Relocation {
         service: &mut Service,
         engine: &mut dyn Engine,
         cx: &mut Context<'_>,
-        healthy: bool,
+        service_is_healthy: bool,
     ) {
-        let preferred = &service.resource.owner;
-        let can_fail_back = healthy
-            && self.failback.is_enabled()
-            && preferred != cx.me()
+        let preferred_node = &service.resource.owner;
+        let can_fail_back = service_is_healthy
+            && self.failback_timer.is_enabled()
+            && preferred_node != cx.me()
             && engine
-                .choose_target(service, Some(preferred), CauseKind::Failback)
+                .choose_target(service, Some(preferred_node), CauseKind::Failback)
                 .is_ok();
         if std::mem::take(&mut self.failback_approved) && can_fail_back {
-            let to = preferred.clone();
+            let to = preferred_node.clone();
             info!(resource = %service.name, "failing back to {to}");
             engine.switch_over(
                 service,
@@ -121,8 +131,8 @@ impl Relocation {
                 &to,
                 Cause::new(CauseKind::Failback, "failback to the preferred node"),
             );
-        } else if self.failback.observe(cx.now, can_fail_back) {
-            service.submit(cx, StoreJob::CheckSwitchover(preferred.clone()));
+        } else if self.failback_timer.poll_is_due(cx.now, can_fail_back) {
+            service.submit(cx, StoreJob::CheckSwitchover(preferred_node.clone()));
         }
     }
 

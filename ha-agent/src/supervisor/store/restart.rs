@@ -8,23 +8,24 @@ use ha_failover::{Resource, Trouble};
 
 use crate::host::ProbeFailures;
 
-/// How many times the wait before failed nodes are tried again can double.
+/// The maximum number of doublings of the wait after which the store may return to nodes on which
+/// its containers have failed.
 const MAX_RETRY_WAIT_DOUBLINGS: u32 = 6;
 
 /// The recovery actions that follow from a probe of the containers.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Recovery {
+pub(super) struct RecoveryActions {
     /// The name of the container to restart, and the reason.
-    pub(super) restart: Option<(String, String)>,
-    /// Why another node should be tried.
-    pub(super) relocate: Option<String>,
+    pub(super) container_to_restart: Option<(String, String)>,
+    /// Why the store should move to another node, if a container has exhausted its restarts.
+    pub(super) relocation_reason: Option<String>,
     /// The nodes on which containers have failed may be tried again.
-    pub(super) clear_failed_nodes: bool,
+    pub(super) may_retry_failed_nodes: bool,
 }
 
 #[derive(Default)]
-pub(super) struct Restarts {
-    attempts: BTreeMap<String, Attempts>,
+pub(super) struct ContainerRestarts {
+    attempts_by_container: BTreeMap<String, Attempts>,
     /// Whether all containers passed the last probe, and since when the probes have had that
     /// result.
     probe_verdict_since: Option<(bool, Duration)>,
@@ -32,61 +33,69 @@ pub(super) struct Restarts {
     failed_node_retry_rounds: u32,
 }
 
-impl Restarts {
+impl ContainerRestarts {
     /// Resets the containers' restart counts after the store has moved. `failed_node_retry_rounds`
     /// is kept, so that a fault which recurs on every node moves the store less and less often.
     pub(super) fn reset_after_move(&mut self) {
-        (self.attempts, self.probe_verdict_since) = Default::default();
+        (self.attempts_by_container, self.probe_verdict_since) = Default::default();
     }
 
-    pub(super) fn observe(
+    pub(super) fn choose_recovery_actions(
         &mut self,
         policy: &Policy,
         resource: &Resource,
         now: Duration,
         failures: &ProbeFailures,
-    ) -> Recovery {
-        let mut recovery = Recovery::default();
+    ) -> RecoveryActions {
+        let mut recovery = RecoveryActions::default();
         for name in resource.containers.iter().map(|container| &container.name) {
             let Some(trouble) = failures.get(name) else {
-                if let Some(attempts) = self.attempts.get_mut(name) {
+                if let Some(attempts) = self.attempts_by_container.get_mut(name) {
                     attempts.observe(policy, now, Check::Passed);
                 }
                 continue;
             };
-            let check = if *trouble == Trouble::Ended {
+            let check_result = if *trouble == Trouble::Ended {
                 Check::Exited
             } else {
                 Check::Failed
             };
-            let attempts = self.attempts.entry(name.clone()).or_default();
-            let response = attempts.observe(policy, now, check);
-            if response.relocate {
+            let attempts = self.attempts_by_container.entry(name.clone()).or_default();
+            let policy_response = attempts.observe(policy, now, check_result);
+            if policy_response.relocate {
                 let why = || {
                     format!(
                         "container {name}: {trouble}, even after {} restarts",
                         attempts.restarts()
                     )
                 };
-                recovery.relocate.get_or_insert_with(why);
+                recovery.relocation_reason.get_or_insert_with(why);
             }
             // Only one container is restarted at a time. The others wait for the next probe.
-            if response.restart && recovery.restart.is_none() {
+            if policy_response.restart && recovery.container_to_restart.is_none() {
                 attempts.restart(policy, now);
-                recovery.restart = Some((name.clone(), trouble.to_string()));
+                recovery.container_to_restart = Some((name.clone(), trouble.to_string()));
             }
         }
-        recovery.clear_failed_nodes = self.may_retry_failed_nodes(policy, now, failures.is_empty());
+        recovery.may_retry_failed_nodes =
+            self.may_retry_failed_nodes(policy, now, failures.is_empty());
         recovery
     }
 
     /// Whether the containers have been healthy, or unhealthy, for so long that the nodes on which
     /// they failed may be tried again.
-    fn may_retry_failed_nodes(&mut self, policy: &Policy, now: Duration, healthy: bool) -> bool {
+    fn may_retry_failed_nodes(
+        &mut self,
+        policy: &Policy,
+        now: Duration,
+        all_containers_passed: bool,
+    ) -> bool {
         self.probe_verdict_since
-            .take_if(|(was_healthy, _)| *was_healthy != healthy);
-        let (_, since) = self.probe_verdict_since.get_or_insert((healthy, now));
-        let failed_node_retry_rounds = if healthy {
+            .take_if(|(was_healthy, _)| *was_healthy != all_containers_passed);
+        let (_, since) = self
+            .probe_verdict_since
+            .get_or_insert((all_containers_passed, now));
+        let failed_node_retry_rounds = if all_containers_passed {
             0
         } else {
             self.failed_node_retry_rounds
@@ -96,7 +105,7 @@ impl Restarts {
             return false;
         }
         *since = now;
-        self.failed_node_retry_rounds = if healthy {
+        self.failed_node_retry_rounds = if all_containers_passed {
             0
         } else {
             MAX_RETRY_WAIT_DOUBLINGS.min(failed_node_retry_rounds + 1)
@@ -130,11 +139,11 @@ mod tests {
 
     #[test]
     fn containers_are_restarted_one_at_a_time() {
-        let (mut restarts, both) = (Restarts::default(), exited(&["web", "db"]));
+        let (mut restarts, both) = (ContainerRestarts::default(), exited(&["web", "db"]));
         let mut next = || {
             restarts
-                .observe(&Policy::default(), &resource(), Duration::ZERO, &both)
-                .restart
+                .choose_recovery_actions(&Policy::default(), &resource(), Duration::ZERO, &both)
+                .container_to_restart
         };
         let names = [next(), next(), next()].map(|restart| restart.map(|(name, _)| name));
         assert_eq!(names, [Some("db".to_owned()), Some("web".to_owned()), None]);
@@ -142,13 +151,13 @@ mod tests {
 
     #[test]
     fn failed_nodes_are_forgotten_at_doubling_intervals_while_failures_last() {
-        let (mut restarts, resource) = (Restarts::default(), resource());
+        let (mut restarts, resource) = (ContainerRestarts::default(), resource());
         let mut forgets = |minutes: std::ops::Range<u64>, failures: ProbeFailures| {
             let at = |minute: &u64| Duration::from_secs(60 * minute);
             let forgets = |minute: &u64| {
                 restarts
-                    .observe(&Policy::default(), &resource, at(minute), &failures)
-                    .clear_failed_nodes
+                    .choose_recovery_actions(&Policy::default(), &resource, at(minute), &failures)
+                    .may_retry_failed_nodes
             };
             minutes.filter(forgets).collect::<Vec<_>>()
         };
