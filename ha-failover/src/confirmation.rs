@@ -24,7 +24,7 @@ use crate::node::confirmation::{ASK_FOR, run_exchange, waits_for_peers};
 use crate::node::nudge::any_pause_noted;
 use crate::placement::DEFAULT_PATH;
 use crate::placement::Resource;
-use crate::state::resync_markers::{DIR, Marker};
+use crate::state::resync_markers::{Marker, UNCONFIRMED_RESYNC_DIR};
 
 /// Records a handler event about `object`, a minor (`minor-0`) or a resource. Never calls into
 /// DRBD.
@@ -35,7 +35,7 @@ use crate::state::resync_markers::{DIR, Marker};
 ///
 /// When `/run` cannot be written. `before-resync-target` must then refuse the resync.
 pub fn on_event(event: &str, object: &str, peer: Option<IpAddr>) -> io::Result<bool> {
-    let dir = &runtime::resolve(DIR);
+    let dir = &runtime::resolve(UNCONFIRMED_RESYNC_DIR);
     match event {
         // A leftover pause would stall this resync for good.
         "before-resync-target" => {

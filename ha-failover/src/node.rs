@@ -327,7 +327,8 @@ impl Node {
     pub(crate) fn lock_after_the_agent(&self, what: &str) -> Result<Arc<Lock>> {
         const LONGEST: Duration = Duration::from_secs(30);
         let begun = Instant::now();
-        let is_agent = || Working::on(self.state.path()).is_some_and(|by| by.is_the_agent());
+        let is_agent =
+            || Working::find_lock_holder(self.state.path()).is_some_and(|by| by.is_the_agent());
         loop {
             // The agent may take or release the lock during the attempt.
             let was_agent = is_agent();

@@ -141,7 +141,7 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
     if matches!(request, Request::Stop | Request::StopFailingWrites { .. }) {
         planner.add_deactivate_hook_after_stop();
     }
-    let resumes = facts.open.as_ref().map(|open| {
+    let resumed_operation_text = facts.open.as_ref().map(|open| {
         format!(
             "{} {} of {}, interrupted after {}",
             open.request,
@@ -155,13 +155,13 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
         resource: resource.name.clone(),
         findings,
     };
-    let objections = planner.errors_from_peer_and_host_answers();
+    let answer_errors = planner.errors_from_peer_and_host_answers();
     let mut findings = planner.findings;
     if settle(&mut findings) {
         return Err(refusal(findings));
     }
-    if !objections.is_empty() {
-        return Err(refusal(objections));
+    if !answer_errors.is_empty() {
+        return Err(refusal(answer_errors));
     }
     #[cfg(test)]
     seeded::apply_fault(
@@ -173,10 +173,10 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
     for step in &mut steps {
         step.predicted_ms = facts.timings.get(step.action.name()).copied();
     }
-    let mut lasting = planner.irreversible_changes;
+    let mut irreversible_changes = planner.irreversible_changes;
     if planner.rollback_steps.is_empty() && steps.len() > 1 {
-        lasting.retain(|lasts| lasts.what != Irreversible::StepsDone);
-        lasting.push(Lasts {
+        irreversible_changes.retain(|lasts| lasts.what != Irreversible::StepsDone);
+        irreversible_changes.push(Lasts {
             what: Irreversible::StepsDone,
             once_begun: 0,
         });
@@ -190,9 +190,9 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
         findings,
         steps,
         undo: planner.rollback_steps,
-        lasting,
+        lasting: irreversible_changes,
         before: planner.rollback_baseline,
-        resumes,
+        resumes: resumed_operation_text,
     })
 }
 
@@ -200,10 +200,10 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
 /// whichever of `adopt`, `prepare` and `up` the node needs next, and keeps only the findings.
 pub(crate) fn placement_findings(facts: &Facts, resource: &Resource) -> Vec<Finding> {
     let is_blank = |disk: &BackingDisk| matches!(disk, BackingDisk::Blank);
-    let adopted = facts.ledger.owner.is_some() && !facts.ledger.handed_back;
+    let is_adopted = facts.ledger.owner.is_some() && !facts.ledger.handed_back;
     let has_primary = |d: &Drbd| d.role == Role::Primary || d.primary_peer().is_some();
     let request = match &facts.drbd {
-        Some(drbd) if has_primary(drbd) && !adopted => Request::Adopt,
+        Some(drbd) if has_primary(drbd) && !is_adopted => Request::Adopt,
         None if facts.disks.values().any(is_blank) => Request::Prepare,
         _ => Request::Up,
     };
@@ -357,16 +357,16 @@ impl<'a> Planner<'a> {
         listed(&self.other_replica_nodes())
     }
 
-    /// The device that carries the store.
+    /// Returns the path of the DRBD device that carries the store.
     fn store_device(&self) -> PathBuf {
         let facts = self.facts;
         let volume = self.resource.volume;
         if let Some(volume) = facts.conf.volumes.get(&volume) {
             return volume.device.clone();
         }
-        let by_kernel = || facts.drbd.as_ref()?.device(volume);
-        let mounted = facts.mount.store.as_ref().map(|s| s.source.clone());
-        mounted.or_else(by_kernel).unwrap_or_default()
+        let device_in_kernel = || facts.drbd.as_ref()?.device(volume);
+        let mounted_device = facts.mount.store.as_ref().map(|s| s.source.clone());
+        mounted_device.or_else(device_in_kernel).unwrap_or_default()
     }
 
     fn add_step(&mut self, action: Action, deadline: Duration) {
@@ -399,15 +399,15 @@ impl<'a> Planner<'a> {
     fn add_rollback(&mut self, from_step: usize, action: &Action) {
         let resource = self.resource;
         let deadlines = &resource.deadlines;
-        let container = |name: &String| resource.containers.iter().find(|c| c.name == *name);
-        let (inverse, deadline) = match action {
+        let find_container = |name: &String| resource.containers.iter().find(|c| c.name == *name);
+        let (inverse_action, deadline) = match action {
             Action::StartContainer { name } => (
                 Action::StopContainer { name: name.clone() },
-                container(name).map(ContainerSpec::stop_within),
+                find_container(name).map(ContainerSpec::stop_within),
             ),
             Action::StopContainer { name } => (
                 Action::StartContainer { name: name.clone() },
-                container(name).map(|c| c.start_deadline),
+                find_container(name).map(|c| c.start_deadline),
             ),
             Action::Mount { target, .. } => (
                 Action::Unmount {
@@ -438,12 +438,18 @@ impl<'a> Planner<'a> {
             | Action::PromoteUnfenced { .. } => (Action::Demote, Some(deadlines.demote)),
             _ => return,
         };
-        let mut undo = Undo::new(from_step, inverse, deadline.unwrap_or(QUICK_STEP_DEADLINE));
+        let mut undo = Undo::new(
+            from_step,
+            inverse_action,
+            deadline.unwrap_or(QUICK_STEP_DEADLINE),
+        );
         undo.waits_for = match &undo.action {
             Action::StartContainer { name } => {
-                container(name).and_then(|c| resource.starts_after(c))
+                find_container(name).and_then(|c| resource.starts_after(c))
             }
-            Action::StopContainer { name } => container(name).and_then(|c| resource.stops_after(c)),
+            Action::StopContainer { name } => {
+                find_container(name).and_then(|c| resource.stops_after(c))
+            }
             _ => None,
         };
         self.rollback_steps.insert(0, undo);
@@ -457,9 +463,9 @@ impl<'a> Planner<'a> {
     }
 
     /// Declares a change that the rollback cannot revert once the next added step has started.
-    fn mark_irreversible(&mut self, what: Irreversible) {
+    fn mark_irreversible(&mut self, change: Irreversible) {
         self.irreversible_changes.push(Lasts {
-            what,
+            what: change,
             once_begun: self.steps.len(),
         });
     }

@@ -3,7 +3,7 @@
 //! The table below is the only list of actions. A new action needs an entry there, an arm in
 //! `node/act.rs` for the real node, and one in `sim/act.rs` for the simulated one. Whether the
 //! service is down during an action, and whether the action is rolled back, depends on the purpose
-//! of the plan: `Planner::in_gap`, `Planner::add_rollback`.
+//! of the plan: `Planner::add_downtime_step`, `Planner::add_rollback`.
 
 use std::fmt;
 use std::path::PathBuf;

@@ -97,7 +97,8 @@ pub struct FenceEvidence {
     /// The node that is off.
     node: String,
     proof: PowerOffProof,
-    /// When the evidence was obtained, by the wall clock. It is only displayed.
+    /// When the evidence was obtained, by the wall clock. This time is only displayed, and does not
+    /// decide when the evidence expires.
     at: String,
     /// When the evidence was obtained, in milliseconds since boot. The evidence expires
     /// [`FenceEvidence::VALID`] later.
@@ -141,22 +142,28 @@ impl FenceEvidence {
     /// [`ErrorKind::Fence`].
     pub fn obtain(fencer: &mut dyn Fencer, node: &str) -> Result<Self> {
         let before = fencer.status(node)?;
-        Self::switch_off(fencer, node, before)
+        Self::switch_off_and_confirm(fencer, node, before)
     }
 
-    fn switch_off(fencer: &mut dyn Fencer, node: &str, before: Power) -> Result<Self> {
+    fn switch_off_and_confirm(
+        fencer: &mut dyn Fencer,
+        node: &str,
+        power_before: Power,
+    ) -> Result<Self> {
         fencer.off(node)?;
         match fencer.status(node)? {
             Power::Off => Ok(FenceEvidence::new(
                 node,
                 PowerOffProof::Fenced {
-                    before,
+                    before: power_before,
                     agent: fencer.describe().replace("{node}", node),
                 },
             )),
-            still => Err(Error::new(
+            power_after_fencing => Err(Error::new(
                 ErrorKind::Fence,
-                format!("node {node}: fenced, but its power state reads back as {still}"),
+                format!(
+                    "node {node}: fenced, but its power state reads back as {power_after_fencing}"
+                ),
             )
             .remedy(
                 "do not take over yet; power the node off manually, then take over with \
@@ -175,10 +182,10 @@ impl FenceEvidence {
     /// [`ErrorKind::Fence`] if the node is not off, or the fence agent fails.
     pub fn seen(fencer: &mut dyn Fencer, node: &str) -> Result<Self> {
         match fencer.status(node)? {
-            Power::Off => Self::switch_off(fencer, node, Power::Off),
-            other => Err(Error::new(
+            Power::Off => Self::switch_off_and_confirm(fencer, node, Power::Off),
+            power_state => Err(Error::new(
                 ErrorKind::Fence,
-                format!("node {node}: unreachable, and its power state is {other}"),
+                format!("node {node}: unreachable, and its power state is {power_state}"),
             )
             .remedy("restore the node or its link; a switchover never fences a node")),
         }
@@ -222,13 +229,14 @@ impl FenceEvidence {
         peer: &str,
     ) -> std::result::Result<(), Failure> {
         let Some(evidence) = evidence.iter().find(|e| e.node == peer) else {
-            let text = format!("no evidence that {peer} is off");
-            return Err(Failure::new(FailureKind::Failed, text));
+            let message = format!("no evidence that {peer} is off");
+            return Err(Failure::new(FailureKind::Failed, message));
         };
         if evidence.has_expired() {
-            let valid = Self::VALID.as_secs();
-            let text = format!("the evidence that {peer} is off is more than {valid} s old");
-            return Err(Failure::new(FailureKind::Failed, text)
+            let validity_secs = Self::VALID.as_secs();
+            let message =
+                format!("the evidence that {peer} is off is more than {validity_secs} s old");
+            return Err(Failure::new(FailureKind::Failed, message)
                 .remedy("run the same command again; it obtains new evidence"));
         }
         Ok(())
@@ -236,7 +244,7 @@ impl FenceEvidence {
 
     /// Makes the evidence older by `age`, for tests.
     #[cfg(test)]
-    pub(crate) fn aged(mut self, age: Duration) -> Self {
+    pub(crate) fn older_by(mut self, age: Duration) -> Self {
         let age = u64::try_from(age.as_millis()).expect("a short time");
         self.obtained_ms_since_boot = self
             .obtained_ms_since_boot
@@ -327,7 +335,7 @@ mod tests {
         let none = Err("no evidence that node2 is off".to_owned());
         assert_eq!(why(&[evidence()], "node2"), none);
         assert_eq!(why(&[], "node2"), none);
-        let old = evidence().aged(FenceEvidence::VALID);
+        let old = evidence().older_by(FenceEvidence::VALID);
         assert!(why(&[old], "node1").unwrap_err().contains("s old"));
     }
 

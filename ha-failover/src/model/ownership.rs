@@ -34,7 +34,7 @@ pub(crate) fn decide_claim(
     store: Option<&OwnerRecord>,
     node: &str,
     boot_id: &str,
-    takeover: bool,
+    is_takeover: bool,
 ) -> Claim {
     let store_epoch = store.map_or(0, |s| s.epoch);
     let highest_epoch = store_epoch.max(ledger.epoch);
@@ -48,7 +48,7 @@ pub(crate) fn decide_claim(
     // the ledger is older than that record or names no other owner.
     let ownership_continues = store_names_node
         && (ledger.epoch < store_epoch || ledger.owner.as_deref().is_none_or(|o| o == node));
-    let epoch = if is_recorded || (ownership_continues && !takeover) {
+    let epoch = if is_recorded || (ownership_continues && !is_takeover) {
         highest_epoch
     } else {
         highest_epoch.saturating_add(1)
@@ -104,10 +104,10 @@ pub(crate) fn record_drbd_state(
     }
     let is_owner = ledger.owner.as_deref() == Some(node);
     ledger.unclaimed_generation &= !drbd.has_all_writes();
-    let differs = drbd.differs_here();
+    let out_of_sync_kib = drbd.differs_here();
     if drbd.is_current() {
         ledger.differs_kib = None;
-    } else if let Some(kib) = differs {
+    } else if let Some(kib) = out_of_sync_kib {
         ledger.differs_kib = Some(kib);
     }
     if drbd.has_all_writes() || (is_owner && drbd.has_newest_data()) {

@@ -116,7 +116,7 @@ pub(crate) struct StandingInputs<'a> {
     /// This node is the recorded owner, and has begun a generation that its only peer lacks.
     pub(crate) served_alone: bool,
     /// A DRBD handshake in this boot has outdated the peer, and this node has then refused to be
-    /// the source of the resync.
+    /// the source of the resync, because its replica may be damaged.
     pub(crate) refused_as_source: bool,
     /// A [`Proof`] shows that this replica was current at some time in this boot.
     pub(crate) was_current: bool,
@@ -171,29 +171,34 @@ impl Facts {
     pub fn replica(&self) -> Replica<'_> {
         let drbd = self.drbd.as_ref();
         let drbd_shows = |test: fn(&Drbd) -> bool| drbd.is_some_and(test);
-        let disks = drbd.iter().flat_map(|drbd| drbd.volumes.values());
+        let local_volumes = drbd.iter().flat_map(|drbd| drbd.volumes.values());
         let proof = (drbd_shows(Drbd::is_current).then_some(Proof::Connected))
             .or(self.recorded_proof_of_current_data());
         // A replica can count as ahead only if it has exactly one peer, which is disconnected. With
         // a third replica or a quorum, the other nodes may have continued without any operator.
-        let is_pair_apart =
+        let is_only_peer_disconnected =
             drbd_shows(|d| d.copies().count() == 1 && d.quorum.is_none() && !d.connected());
         let is_owner =
             self.ledger.owner.as_ref() == Some(&self.node) && !self.ledger.unclaimed_generation;
-        let observed = StandingInputs {
-            disk: disks.map(|v| v.disk).min().unwrap_or(Disk::Diskless),
+        let standing_inputs = StandingInputs {
+            disk: local_volumes
+                .map(|v| v.disk)
+                .min()
+                .unwrap_or(Disk::Diskless),
             epoch: self.ledger.epoch,
             outdated_by_record: self.outdated.as_deref(),
             etcd_record_unread: self.record_unseen,
             resync_unconfirmed: self.resync_unconfirmed,
             split_brain: self.split_brain.is_some(),
-            served_alone: is_pair_apart && is_owner && drbd_shows(Drbd::has_own_generation),
-            refused_as_source: is_pair_apart && self.refused_as_source,
+            served_alone: is_only_peer_disconnected
+                && is_owner
+                && drbd_shows(Drbd::has_own_generation),
+            refused_as_source: is_only_peer_disconnected && self.refused_as_source,
             was_current: proof.is_some(),
             peer_waits_for_fencing: drbd_shows(|d| d.freezes() && d.protocol != Some(Protocol::A)),
         };
         Replica {
-            standing: observed.standing(),
+            standing: standing_inputs.standing(),
             proof,
             damage: self.damage_verdict.as_ref(),
         }
@@ -202,13 +207,16 @@ impl Facts {
     /// Returns the newest proof that the replica was current in this boot, among the proofs that
     /// remain after the connection to the peer is lost.
     pub(crate) fn recorded_proof_of_current_data(&self) -> Option<Proof<'_>> {
-        let seen = self.ledger.current.as_ref();
-        let seen = seen.filter(|_| self.ledger.data_was_current_in_boot(&self.boot_id));
-        match (seen, &self.resync_ended) {
-            (seen, Some(ended)) if seen.is_none_or(|seen| seen.at < *ended) => {
-                Some(Proof::Resynced(ended))
+        let last_seen_current = self.ledger.current.as_ref();
+        let last_seen_current =
+            last_seen_current.filter(|_| self.ledger.data_was_current_in_boot(&self.boot_id));
+        match (last_seen_current, &self.resync_ended) {
+            (last_seen_current, Some(resync_ended_at))
+                if last_seen_current.is_none_or(|seen| seen.at < *resync_ended_at) =>
+            {
+                Some(Proof::Resynced(resync_ended_at))
             }
-            (Some(seen), _) => Some(Proof::Seen(&seen.at)),
+            (Some(last_seen_current), _) => Some(Proof::Seen(&last_seen_current.at)),
             (None, _) => self.received_writes.then_some(Proof::ReceivedWrites),
         }
     }
@@ -226,16 +234,18 @@ impl Drbd {
     /// Whether this node has begun a data generation that no peer is known to have. DRBD keeps that
     /// fact in its metadata, as a bitmap UUID, until this node has seen the end of a resync.
     pub(crate) fn has_own_generation(&self) -> bool {
-        let lacks_it = |peer: &PeerFacts| peer.volumes.values().any(|v| v.lacks_generation);
-        self.copies().next().is_some() && self.copies().all(|(_, peer)| lacks_it(peer))
+        let lacks_own_generation =
+            |peer: &PeerFacts| peer.volumes.values().any(|v| v.lacks_generation);
+        self.copies().next().is_some() && self.copies().all(|(_, peer)| lacks_own_generation(peer))
     }
 
     /// Returns how many KiB the resyncs from this node still have to send, or `None` if no such
     /// resync is running.
     pub(crate) fn unsent_resync_kib(&self) -> Option<u64> {
-        let volumes = self.copies().flat_map(|(_, peer)| peer.volumes.values());
-        let sending = volumes.filter(|v| v.replication == Replication::SyncSource && !v.has_all());
-        sending
+        let peer_volumes = self.copies().flat_map(|(_, peer)| peer.volumes.values());
+        let sync_source_volumes =
+            peer_volumes.filter(|v| v.replication == Replication::SyncSource && !v.has_all());
+        sync_source_volumes
             .map(|v| v.out_of_sync_kib.unwrap_or_default())
             .reduce(u64::saturating_add)
     }

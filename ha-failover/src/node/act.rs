@@ -37,7 +37,12 @@ impl Node {
             _ => None,
         };
         if let Some(renames) = renames.filter(|_| self.ensure_mounted().is_ok()) {
-            self.tidy(|| store_reserve::make_room(&self.resource.mount.join(STORE_DIR), renames))?;
+            self.tidy(|| {
+                store_reserve::release_until_file_fits(
+                    &self.resource.mount.join(STORE_DIR),
+                    renames,
+                )
+            })?;
         }
         match action {
             Action::LoadModule { helper } => self.load_module(helper),

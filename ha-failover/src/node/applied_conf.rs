@@ -12,16 +12,16 @@ use super::Node;
 use super::conf::{ConfFile, NodeConf};
 use crate::base::files::{read_json, write_json};
 use crate::model::facts::Facts;
-use crate::state::change::{self, Applied, Generation};
+use crate::state::change::{self, AppliedConfig, Generation};
 
 const SUPERSEDED: &str = "superseded-generation.json";
 
 impl Node {
     /// The last applied generation and its settings, if an edit has changed them and no edit has been in effect.
     fn settings_before_edit(&self) -> Option<(Generation, NodeConf)> {
-        let Applied {
+        let AppliedConfig {
             files, generation, ..
-        } = change::applied(&self.local.state_dir)?;
+        } = change::last_applied_config(&self.local.state_dir)?;
         let is_edited = files.drbd.iter().any(|(path, text)| {
             !bounded_read::read_to_string(path, Limit::CONFIG).is_ok_and(|now| now == *text)
         });

@@ -18,7 +18,7 @@ use crate::model::facts::{Drbd, Role};
 use crate::model::hazards::unconfirmed_remedy;
 use crate::node::cib;
 use crate::placement::Resource;
-use crate::state::resync_markers::{self as markers, DIR, Marker, Side};
+use crate::state::resync_markers::{self as markers, Marker, ResyncSide, UNCONFIRMED_RESYNC_DIR};
 use exchange::{Exchange, Progress};
 
 /// How long `status` waits for a confirmation that is under way, instead of reporting it as
@@ -87,7 +87,9 @@ fn drive(
         match exchange.round()? {
             Progress::Done => break,
             Progress::Unanswered(markers) if since.elapsed() >= interval => {
-                let Some(confirmed) = one_at_a_time(&runtime::resolve(DIR), &escalate) else {
+                let Some(confirmed) =
+                    one_at_a_time(&runtime::resolve(UNCONFIRMED_RESYNC_DIR), &escalate)
+                else {
                     continue;
                 };
                 if confirmed {
@@ -183,11 +185,11 @@ impl Node {
     pub(super) fn forget_unconfirmed(&self) {
         let minors = self.conf.facts.volumes.values().map(|v| v.minor);
         let all = Marker::list(
-            &runtime::resolve(DIR),
+            &runtime::resolve(UNCONFIRMED_RESYNC_DIR),
             &markers::drbd_object_names(&self.resource.name, minors),
         );
         all.iter()
-            .filter(|m| m.side == Side::Target)
+            .filter(|m| m.side == ResyncSide::Target)
             .for_each(Marker::remove);
     }
 
@@ -198,7 +200,9 @@ impl Node {
     }
 
     fn awaits_confirmation(&self, drbd: &Drbd) -> bool {
-        self.markers(drbd).iter().any(|m| m.side == Side::Target)
+        self.markers(drbd)
+            .iter()
+            .any(|m| m.side == ResyncSide::Target)
     }
 
     fn await_markers(&self, drbd: &Drbd, markers: &[Marker], grace: Duration) {
@@ -217,7 +221,10 @@ impl Node {
     }
 
     fn markers(&self, drbd: &Drbd) -> Vec<Marker> {
-        Marker::list(&runtime::resolve(DIR), &self.objects(drbd))
+        Marker::list(
+            &runtime::resolve(UNCONFIRMED_RESYNC_DIR),
+            &self.objects(drbd),
+        )
     }
 
     /// Repeats the report that DRBD 8.4 may have dropped, and asks by ssh, which a peer with 0.2.0

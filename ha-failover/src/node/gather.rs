@@ -314,7 +314,7 @@ impl Node {
             .map(|id| format!("Pacemaker's constraint {id}"))
             .or(recorded);
         facts.record_unseen =
-            crate::state::arbiter::record_unseen(&self.local.state_dir, &self.resource);
+            crate::state::arbiter::is_arbiter_record_unread(&self.local.state_dir, &self.resource);
         facts.unseen = unseen;
         facts.mount = mount;
         facts.module.clone_from(&look.module);
@@ -427,10 +427,10 @@ impl Node {
                 });
                 inside.data_users = Some(seen(unseen, UnseenKind::Containers, users));
             }
-            inside.checks = checks::summaries(&self.resource.mount);
+            inside.checks = checks::last_check_summaries(&self.resource.mount);
             if self.shows() {
                 inside.backups =
-                    backups::jobs_and_timers(&self.resource.mount, &self.resource.name);
+                    backups::recorded_and_never_run_jobs(&self.resource.mount, &self.resource.name);
                 inside.container_backups = backups::containers(&self.resource);
                 inside.interrupted_moves =
                     crate::state::change::interrupted_moves(&self.resource.lxcpath);
@@ -526,13 +526,13 @@ impl Node {
             Operations {
                 open: crate::exec::journal::open_operation(&journal.records),
                 damage: journal.unreadable.iter().map(ToString::to_string).collect(),
-                working: Working::on(self.state.path()),
+                working: Working::find_lock_holder(self.state.path()),
                 unseen,
             }
         };
         match quiet {
             // Nothing is written to the journal before the lock is taken, which leaves its trace.
-            Some(quiet) => quiet.or(&Lock::path(self.state.path()), look),
+            Some(quiet) => quiet.or(&Lock::file_path(self.state.path()), look),
             None => look(),
         }
     }

@@ -73,6 +73,6 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn working(&self) -> Option<Working> {
-        Working::on(self.state.path())
+        Working::find_lock_holder(self.state.path())
     }
 }

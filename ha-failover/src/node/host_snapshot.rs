@@ -125,13 +125,13 @@ impl HostSnapshot {
             mounts: Mounts::now()?,
             links: seen(&mut unseen, UnseenKind::Interfaces, links.map(Some)),
             maintenance: seen(&mut unseen, UnseenKind::Maintenance, maintenance),
-            interrupted_change: crate::state::change::interrupted(&node.local.state_dir),
+            interrupted_change: crate::state::change::interrupted_command(&node.local.state_dir),
             helper_reports: [
                 CURRENT_DIR,
                 SPLIT_BRAIN_DIR,
                 crate::state::guards::AHEAD_DIR,
                 crate::state::damage::DIR,
-                crate::state::resync_markers::DIR,
+                crate::state::resync_markers::UNCONFIRMED_RESYNC_DIR,
             ]
             .into_iter()
             .flat_map(entries)

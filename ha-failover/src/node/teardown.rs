@@ -47,7 +47,7 @@ impl Node {
             let mut retry = Retry::within(PATIENCE);
             loop {
                 // Read first, so that a holder which exits in between leaves the lock free for this attempt.
-                let holder = Working::on(node.state.path());
+                let holder = Working::find_lock_holder(node.state.path());
                 match node.lock(&what) {
                     Err(e) if e.kind() == ErrorKind::Locked => {}
                     other => return other.ok(),

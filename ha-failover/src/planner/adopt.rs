@@ -1,5 +1,5 @@
-//! Plans `adopt`, which takes over the management of what other tools run, and
-//! its reverse. Nothing is stopped or started.
+//! Plans `adopt`, which takes over the management of a resource that other tools run, and its
+//! reverse, `hand-back`. Neither request stops or starts anything.
 
 use super::{Planner, QUICK_STEP_DEADLINE};
 use crate::base::finding::{Code, Finding, Severity};
@@ -9,7 +9,7 @@ use crate::model::facts::{ContainerFacts, ContainerState, Role};
 use crate::model::request::Request;
 
 /// The usermode helper of drbd-utils, which `hand-back` restores if the ledger records no other.
-const DRBDADM: &str = "/sbin/drbdadm";
+const DRBDADM_PATH: &str = "/sbin/drbdadm";
 
 fn is_stopped(container: &ContainerFacts) -> bool {
     container.state == Some(ContainerState::Stopped)
@@ -36,7 +36,7 @@ impl Planner<'_> {
         let facts = self.facts;
         let name = self.resource_name();
         for manager in &facts.managers {
-            let at = match manager.line {
+            let line_suffix = match manager.line {
                 0 => String::new(),
                 line => format!(" (line {line})"),
             };
@@ -44,17 +44,17 @@ impl Planner<'_> {
                 severity: manager.severity,
                 ..Finding::error(
                     manager.code,
-                    format!("{}{at}", manager.file.display()),
+                    format!("{}{line_suffix}", manager.file.display()),
                     &manager.what,
                     &manager.remedy,
                 )
             });
         }
         self.check_usermode_helper_installed();
-        for other in &facts.strangers {
+        for unplaced_resource in &facts.strangers {
             self.add_warning(
                 Code::OtherResources,
-                other,
+                unplaced_resource,
                 "this resource is not in the placement, but all resources share DRBD's \
                  usermode helper",
                 "no action is needed: drbd-helper runs its handlers from drbd.conf",
@@ -72,13 +72,13 @@ impl Planner<'_> {
             );
         }
         self.check_all_connected(drbd);
-        let recorded_active_here =
+        let ledger_says_active_here =
             facts.ledger.owner.as_deref() == Some(&facts.node) && facts.ledger.serving;
         let primary_peer = drbd.primary_peer();
-        let recorded_active_on_peer = primary_peer.is_some()
+        let ledger_says_active_on_peer = primary_peer.is_some()
             && facts.ledger.owner.as_deref() == primary_peer
             && !facts.ledger.serving;
-        let adopted = self.foreign_usermode_helper().is_none() && !facts.ledger.handed_back;
+        let is_adopted = self.foreign_usermode_helper().is_none() && !facts.ledger.handed_back;
         match (drbd.role, primary_peer) {
             (Role::Primary, Some(peer)) => self.add_error(
                 Code::PeerPrimary,
@@ -86,7 +86,7 @@ impl Planner<'_> {
                 format!("this node and {peer} are both Primary"),
                 "make one of them Secondary first: a Btrfs cannot be mounted twice",
             ),
-            (Role::Primary, _) if recorded_active_here && adopted => {
+            (Role::Primary, _) if ledger_says_active_here && is_adopted => {
                 self.warn_already_adopted("this node is active")
             }
             (Role::Primary, _) => {
@@ -97,7 +97,7 @@ impl Planner<'_> {
                 self.add_step(Action::Claim { takeover: false }, QUICK_STEP_DEADLINE);
                 self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
             }
-            (_, Some(peer)) if recorded_active_on_peer && adopted => {
+            (_, Some(peer)) if ledger_says_active_on_peer && is_adopted => {
                 self.warn_already_adopted(&format!("{peer} is active"));
             }
             (_, Some(peer)) => {
@@ -131,12 +131,12 @@ impl Planner<'_> {
     /// Checks that the mounted store and the running containers match the placement.
     fn check_running_store(&mut self) {
         let facts = self.facts;
-        let point = self.resource.mount.display().to_string();
+        let mount_point = self.resource.mount.display().to_string();
         if facts.mount.store.is_none() {
             let device = self.store_device().display().to_string();
             self.add_error(
                 Code::StoreNotMounted,
-                point,
+                mount_point,
                 format!("{device} is not mounted there"),
                 "mount it there, or correct `mount` in the placement",
             );
@@ -182,8 +182,8 @@ impl Planner<'_> {
     }
 
     /// Adds the steps that record the adoption and install the wanted usermode helper. The previous
-    /// helper is recorded first, so that `hand-back` can restore it even after a crash between
-    /// them.
+    /// helper is recorded first, so that `hand-back` can restore it even after a crash between the
+    /// two steps.
     fn add_adoption_and_usermode_helper_steps(&mut self) {
         let previous_helper = self.foreign_usermode_helper();
         let helper_before = previous_helper
@@ -200,12 +200,15 @@ impl Planner<'_> {
         let facts = self.facts;
         let name = self.resource_name();
         let ledger = &facts.ledger;
-        let own_helper = facts.module.loaded && self.foreign_usermode_helper().is_none();
-        if own_helper && facts.also_ours.is_empty() {
+        let kernel_calls_our_helper =
+            facts.module.loaded && self.foreign_usermode_helper().is_none();
+        if kernel_calls_our_helper && facts.also_ours.is_empty() {
             let previous_helper = ledger.helper_before.clone();
-            let helper = previous_helper.unwrap_or_else(|| DRBDADM.into()).into();
+            let helper = previous_helper
+                .unwrap_or_else(|| DRBDADM_PATH.into())
+                .into();
             self.add_step(Action::SetHelper { helper }, QUICK_STEP_DEADLINE);
-        } else if own_helper && !ledger.handed_back {
+        } else if kernel_calls_our_helper && !ledger.handed_back {
             self.add_warning(
                 Code::OtherResources,
                 &name,

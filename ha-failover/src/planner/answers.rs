@@ -21,12 +21,12 @@ impl Planner<'_> {
             ));
         }
         for peer in self.fence_evidence_needs.iter().map(|need| &need.node) {
-            findings.extend(answers.serves_another.get(peer).map(|other| {
+            findings.extend(answers.serves_another.get(peer).map(|other_resource| {
                 Finding::error(
                     Code::PeerPrimary,
                     peer,
-                    format!("it has not failed, and fencing it would take down {other}, which is active there"),
-                    format!("`failover status {name}` on {peer} shows why it is disconnected; to fence it anyway, first run `failover switch {other}`"),
+                    format!("it has not failed, and fencing it would take down {other_resource}, which is active there"),
+                    format!("`failover status {name}` on {peer} shows why it is disconnected; to fence it anyway, first run `failover switch {other_resource}`"),
                 )
             }));
         }

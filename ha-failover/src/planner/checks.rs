@@ -13,8 +13,9 @@ use crate::model::request::Request;
 use crate::placement::differences;
 
 impl Planner<'_> {
-    /// Checks the conditions that every request has. Returns `false` if further checks make no
-    /// sense.
+    /// Checks the preconditions that all requests share. Returns `false` if planning cannot
+    /// continue: the node is not in the placement, lacks privileges, or has no disk for a request
+    /// that needs one.
     pub(super) fn check_preconditions(&mut self, request: &Request) -> bool {
         let facts = self.facts;
         let name = self.resource_name();
@@ -77,15 +78,15 @@ impl Planner<'_> {
             &facts.node,
         ));
         // Some requests do not depend on drbd.conf, so its errors become warnings from this index
-        // on. A stop relies on the kernel's state, and a container's restart leaves DRBD alone. A
-        // takeover tolerates only a wrong address.
-        let warnings_from = match request {
+        // on. A stop relies on the kernel's state, and a container's restart leaves DRBD alone. For
+        // a takeover, only the errors about addresses become warnings.
+        let first_downgraded_finding = match request {
             Request::Restart { .. } => conf_findings_start,
             _ if stops_serving => conf_findings_start,
             Request::Takeover(_) => address_findings_start,
             _ => self.findings.len(),
         };
-        for finding in &mut self.findings[warnings_from..] {
+        for finding in &mut self.findings[first_downgraded_finding..] {
             finding.severity = Severity::Warning;
         }
         true
@@ -94,14 +95,15 @@ impl Planner<'_> {
     /// Refuses a request that would make a node in maintenance active. A node that is already
     /// Primary continues, and the rollback of a switchover is allowed.
     fn refuse_activation_in_maintenance(&mut self, request: &Request) {
-        let rolls_back = matches!(
+        let is_switchover_rollback = matches!(
             request,
             Request::Handover {
                 rolls_back: true,
                 ..
             }
         );
-        let becomes_active = request.begins_to_serve() && !self.is_primary() && !rolls_back;
+        let becomes_active =
+            request.begins_to_serve() && !self.is_primary() && !is_switchover_rollback;
         let Some(maintenance) = self.facts.maintenance.as_ref().filter(|_| becomes_active) else {
             return;
         };
@@ -120,8 +122,8 @@ impl Planner<'_> {
         );
     }
 
-    /// Reports each file or fact that could not be read. It is an error if the request depends on
-    /// it, and otherwise a warning. It never prevents a stop.
+    /// Reports each file or fact that could not be read: as an error if the request depends on it,
+    /// and otherwise as a warning. An unreadable fact never prevents a stop.
     fn report_unreadable_facts(&mut self, request: &Request) {
         let needs_snapshots = matches!(
             request,
@@ -131,27 +133,27 @@ impl Planner<'_> {
                 | Request::RemoveContainer { .. }
                 | Request::DeleteSnapshot { .. }
         );
-        for unseen in &self.facts.unseen {
-            let matters = match (request, unseen.kind) {
+        for unreadable in &self.facts.unseen {
+            let refuses_request = match (request, unreadable.kind) {
                 (Request::Stop | Request::StopFailingWrites { .. } | Request::Down, _) => false,
-                (_, UnseenKind::OwnerRecord) if unseen.damaged => false,
+                (_, UnseenKind::OwnerRecord) if unreadable.damaged => false,
                 // Of all unreadable facts, only the store's owner record refuses a switchover. The
                 // target must read that record to become the new owner.
                 (Request::Release { .. }, kind) => kind == UnseenKind::OwnerRecord,
                 (_, UnseenKind::Snapshots) => needs_snapshots,
                 _ => true,
             };
-            let cost = match unseen.kind {
+            let consequence_note = match unreadable.kind {
                 UnseenKind::Ledger => "; nothing is recorded on this node",
                 UnseenKind::Placement => "; the last used version is used",
                 _ => "",
             };
-            let aside = match unseen.kind {
+            let remedy_for_kind = match unreadable.kind {
                 UnseenKind::Ledger => {
                     "if the file is damaged, move it away: this node then takes owner and \
                      epoch from the store's record"
                 }
-                UnseenKind::OwnerRecord if unseen.damaged => {
+                UnseenKind::OwnerRecord if unreadable.damaged => {
                     "the next node that claims the store replaces the record, with a higher \
                      epoch, and keeps a copy of this one"
                 }
@@ -162,12 +164,15 @@ impl Planner<'_> {
                 UnseenKind::Placement => "correct the file",
                 _ => "correct that first",
             };
-            let remedy = match &unseen.remedy {
-                Some(remedy) if !unseen.damaged => format!("{remedy}; {aside}"),
-                _ => aside.to_owned(),
+            let remedy = match &unreadable.remedy {
+                Some(remedy) if !unreadable.damaged => format!("{remedy}; {remedy_for_kind}"),
+                _ => remedy_for_kind.to_owned(),
             };
-            let (subject, evidence) = (self.resource_name(), format!("{}{cost}", unseen.why));
-            if matters {
+            let (subject, evidence) = (
+                self.resource_name(),
+                format!("{}{consequence_note}", unreadable.why),
+            );
+            if refuses_request {
                 self.add_error(Code::CannotBeRead, subject, evidence, remedy);
             } else {
                 self.add_warning(Code::CannotBeRead, subject, evidence, remedy);
@@ -177,14 +182,16 @@ impl Planner<'_> {
 
     /// Refuses the request if the digest of the peer's placement is known and differs from this
     /// node's.
-    pub(super) fn check_peer_placement_matches(&mut self, theirs: Option<&str>) {
-        let ours = self.resource.digest();
-        if let Some(theirs) = theirs.filter(|t| *t != ours) {
-            let peer = self.peer_names_text();
+    pub(super) fn check_peer_placement_matches(&mut self, peer_digest: Option<&str>) {
+        let local_digest = self.resource.digest();
+        if let Some(peer_digest) = peer_digest.filter(|t| *t != local_digest) {
+            let peer_names = self.peer_names_text();
             self.add_error(
                 Code::PlacementDiffers,
                 self.resource_name(),
-                format!("the placement here is {ours}, on {peer} it is {theirs}"),
+                format!(
+                    "the placement here is {local_digest}, on {peer_names} it is {peer_digest}"
+                ),
                 "make the two files equal (all but [local]); to see the differences, pass a \
                  copy of the peer's file as `--peer-placement FILE`",
             );
@@ -197,8 +204,8 @@ impl Planner<'_> {
         let Some(record) = &self.facts.store else {
             return;
         };
-        let differ = differences(&self.resource.canonical(), &record.placement);
-        if differ.is_empty() || record.owner != self.facts.node {
+        let placement_changes = differences(&self.resource.canonical(), &record.placement);
+        if placement_changes.is_empty() || record.owner != self.facts.node {
             return;
         }
         let name = self.resource_name();
@@ -207,7 +214,7 @@ impl Planner<'_> {
             &name,
             format!(
                 "it was last started with another placement: {}",
-                differ.join("; ")
+                placement_changes.join("; ")
             ),
             advice!(
                 "run {} to apply the changed file",
@@ -217,14 +224,20 @@ impl Planner<'_> {
     }
 
     /// Refuses the request if this node is Primary but is not the recorded owner, because another
-    /// tool must then have promoted it. An interrupted operation among `requests`, or an unreadable
-    /// ledger, excuses the missing record.
-    pub(super) fn check_primary_is_recorded_owner(&mut self, drbd: &Drbd, requests: &[&str]) {
+    /// tool must then have promoted it. An interrupted operation among `excusing_requests`, or an
+    /// unreadable ledger, excuses the missing record.
+    pub(super) fn check_primary_is_recorded_owner(
+        &mut self,
+        drbd: &Drbd,
+        excusing_requests: &[&str],
+    ) {
         let is_recorded_owner = self.facts.ledger.owner.as_deref() == Some(&self.facts.node);
-        let is_excused = requests.iter().any(|r| self.has_interrupted_operation(r))
+        let is_missing_record_excused = excusing_requests
+            .iter()
+            .any(|r| self.has_interrupted_operation(r))
             || self.facts.ledger_unseen();
-        if !is_recorded_owner && !is_excused && drbd.role == Role::Primary {
-            let alone = if drbd.connected() {
+        if !is_recorded_owner && !is_missing_record_excused && drbd.role == Role::Primary {
+            let without_peer_note = if drbd.connected() {
                 ""
             } else {
                 " without its peer"
@@ -232,7 +245,7 @@ impl Planner<'_> {
             self.add_error(
                 Code::PrimaryWithoutRecord,
                 self.resource_name(),
-                format!("this node is Primary{alone}, but is not the recorded owner"),
+                format!("this node is Primary{without_peer_note}, but is not the recorded owner"),
                 advice!(
                     "another tool promoted it: find out which; {} starts to manage it",
                     self.remedy_on_this_node(Run::Adopt)

@@ -23,12 +23,13 @@ use crate::model::facts::{
 };
 
 impl Planner<'_> {
-    /// Plans `partition`: creates one partition on each disk of which drbd.conf names a partition.
+    /// Plans `partition`: for each backing device in drbd.conf that is a partition, creates that
+    /// partition on its disk.
     pub(super) fn plan_partition(&mut self, erase: bool) {
         let facts = self.facts;
         let name = self.resource_name();
         if facts.whole_disks.is_empty() && facts.conf.problem.is_none() {
-            let disks: Vec<_> = facts
+            let disk_paths: Vec<_> = facts
                 .conf
                 .volumes
                 .values()
@@ -37,13 +38,13 @@ impl Planner<'_> {
             self.add_warning(
                 Code::NothingToDo,
                 &name,
-                format!("drbd.conf uses no partition: {}", disks.join(", ")),
+                format!("drbd.conf uses no partition: {}", disk_paths.join(", ")),
                 "name a partition there (`disk /dev/sdb1`) if there should be one",
             );
         }
-        for (&volume, whole) in &facts.whole_disks {
-            let subject = whole.disk.display().to_string();
-            if let Some(problem) = &whole.problem {
+        for (&volume, whole_disk) in &facts.whole_disks {
+            let subject = whole_disk.disk.display().to_string();
+            if let Some(problem) = &whole_disk.problem {
                 self.add_error(
                     Code::DiskUnusable,
                     subject,
@@ -61,18 +62,18 @@ impl Planner<'_> {
                 self.add_warning(
                     Code::NothingToDo,
                     subject,
-                    format!("{} is attached", whole.partition.display()),
+                    format!("{} is attached", whole_disk.partition.display()),
                     "no action is needed",
                 );
                 continue;
             }
-            if whole.number != 1 {
+            if whole_disk.number != 1 {
                 self.add_error(
                     Code::DiskUnusable,
                     subject,
                     format!(
                         "drbd.conf uses {}, and only the first partition can be made here",
-                        whole.partition.display()
+                        whole_disk.partition.display()
                     ),
                     "use the first partition in drbd.conf, or partition the disk manually",
                 );
@@ -86,51 +87,54 @@ impl Planner<'_> {
             {
                 self.add_error(
                     Code::DiskNotBlank,
-                    whole.partition.display().to_string(),
+                    whole_disk.partition.display().to_string(),
                     format!("it holds DRBD metadata of generation {current_uuid:016X}: a store was on it"),
                     format!("if that is not needed any more: `failover wipe-metadata {name} --erase \"who: why\"`, then run the command again"),
                 );
                 continue;
             }
-            if whole.exists && !erase {
+            if whole_disk.exists && !erase {
                 self.add_warning(
                     Code::NothingToDo,
                     subject,
-                    format!("{} already exists", whole.partition.display()),
+                    format!("{} already exists", whole_disk.partition.display()),
                     "`--erase \"who: why\"` would create it again",
                 );
                 continue;
             }
-            if !whole.holds.is_empty() && !erase {
+            if !whole_disk.holds.is_empty() && !erase {
                 self.add_error(
                     Code::DiskNotBlank,
                     subject,
-                    format!("it holds {}", whole.holds.join(", ")),
+                    format!("it holds {}", whole_disk.holds.join(", ")),
                     format!("if none of that is needed any more: `failover partition {name} --erase \"who: why\"`"),
                 );
                 continue;
             }
-            if !whole.holds.is_empty() {
+            if !whole_disk.holds.is_empty() {
                 self.add_warning(
                     Code::DiskNotBlank,
                     subject,
-                    format!("it holds {}, which will be lost", whole.holds.join(", ")),
+                    format!(
+                        "it holds {}, which will be lost",
+                        whole_disk.holds.join(", ")
+                    ),
                     "accepted by the operator",
                 );
             }
             self.add_step(
                 Action::Partition {
                     volume,
-                    disk: whole.disk.clone(),
-                    partition: whole.partition.clone(),
+                    disk: whole_disk.disk.clone(),
+                    partition: whole_disk.partition.clone(),
                 },
                 Duration::from_secs(120),
             );
         }
     }
 
-    /// Removes the metadata and the ledger of a failed first initialization, or
-    /// of a store that is no longer needed.
+    /// Plans `wipe-metadata`, which removes the DRBD metadata and resets the ledger after a failed
+    /// first initialization, or for a store that is no longer needed.
     pub(super) fn plan_wipe_metadata(&mut self, erase: bool) {
         let facts = self.facts;
         let name = self.resource_name();
@@ -143,7 +147,7 @@ impl Planner<'_> {
             );
             return;
         }
-        let says = format!("`failover wipe-metadata {name} --erase \"who: why\"`");
+        let erase_command = format!("`failover wipe-metadata {name} --erase \"who: why\"`");
         let mut signs_of_use = Vec::new();
         for (&volume, disk) in &facts.disks {
             let Some(path) = facts.conf.volumes.get(&volume).map(|v| v.disk.clone()) else {
@@ -219,7 +223,7 @@ impl Planner<'_> {
                     subject,
                     evidence,
                     format!(
-                        "if this replica is no longer needed: {says}. The file system \
+                        "if this replica is no longer needed: {erase_command}. The file system \
                      stays on the disk until the node is prepared again, and resynced in full"
                     ),
                 );
@@ -239,18 +243,18 @@ impl Planner<'_> {
         }
         if !facts.drbd.as_ref().is_some_and(Drbd::settled) {
             let path = facts.conf.path.display().to_string();
-            for what in &facts.conf.not_of_release {
+            for setting in &facts.conf.not_of_release {
                 self.add_error(
                     Code::NotOfRelease,
                     &path,
-                    what,
+                    setting,
                     "this node's DRBD does not support this setting: remove it, or install a \
                      release that does; `doctor --fix-into` writes a corrected file",
                 );
             }
-            for what in &facts.conf.left_out {
+            for setting in &facts.conf.left_out {
                 let remedy = "the setting requires a newer DRBD and is ignored";
-                self.add_warning(Code::NotOfRelease, &path, what, remedy);
+                self.add_warning(Code::NotOfRelease, &path, setting, remedy);
             }
         }
         if !facts.mount.point_exists {
@@ -263,12 +267,12 @@ impl Planner<'_> {
         }
         // A diskless tiebreaker has nothing to attach, so it counts as attached once its volumes
         // are configured.
-        let has_data = self.resource.has_data(&facts.node);
-        let attached = facts
+        let has_replica = self.resource.has_data(&facts.node);
+        let is_attached = facts
             .drbd
             .as_ref()
-            .is_some_and(|d| d.attached() || (!has_data && !d.volumes.is_empty()));
-        if !attached {
+            .is_some_and(|d| d.attached() || (!has_replica && !d.volumes.is_empty()));
+        if !is_attached {
             for (&number, conf) in &facts.conf.volumes {
                 let disk = conf.disk.clone();
                 let subject = disk.display().to_string();
@@ -307,12 +311,12 @@ impl Planner<'_> {
                     );
                     continue;
                 }
-                let unpartitioned = facts
+                let lacks_partition = facts
                     .whole_disks
                     .get(&number)
                     .is_some_and(|whole| !whole.exists);
                 match facts.disks.get(&number) {
-                    Some(BackingDisk::Unusable { why }) if unpartitioned => {
+                    Some(BackingDisk::Unusable { why }) if lacks_partition => {
                         let remedy = advice!("if the disk is new, run {} first", self.remedy_on_this_node(Run::Partition));
                         self.add_error(Code::DiskUnusable, subject, why, remedy);
                     }
@@ -348,8 +352,8 @@ impl Planner<'_> {
         }
         // If another tool attached the resource, `auto-promote` may be on, and opening the device
         // would promote the node. The attach step is then repeated to turn it off.
-        let auto_promotes = facts.drbd.as_ref().and_then(|d| d.auto_promote) == Some(true);
-        if !attached || auto_promotes {
+        let is_auto_promote_on = facts.drbd.as_ref().and_then(|d| d.auto_promote) == Some(true);
+        if !is_attached || is_auto_promote_on {
             self.add_step(Action::Attach, drbd_deadline);
         }
         if let Some(address) = &facts.conf.foreign_address
@@ -376,42 +380,60 @@ impl Planner<'_> {
             .iter()
             .filter(|d| d.role != Role::Primary || d.connected())
             .flat_map(|d| &d.peers);
-        let uncounted = peers.filter(|(_, p)| {
-            p.diskless && p.connected() && (p.uncounted || (has_data && !attached))
+        let uncounted_tiebreakers = peers.filter(|(_, p)| {
+            p.diskless && p.connected() && (p.uncounted || (has_replica && !is_attached))
         });
-        let from: Vec<_> = uncounted.map(|(name, _)| name.clone()).collect();
-        let reconnects = !from.is_empty();
-        if reconnects {
-            self.add_step(Action::Disconnect { from }, drbd_deadline);
+        let tiebreakers_to_reconnect: Vec<_> = uncounted_tiebreakers
+            .map(|(name, _)| name.clone())
+            .collect();
+        let must_reconnect_tiebreakers = !tiebreakers_to_reconnect.is_empty();
+        if must_reconnect_tiebreakers {
+            self.add_step(
+                Action::Disconnect {
+                    from: tiebreakers_to_reconnect,
+                },
+                drbd_deadline,
+            );
         }
-        let seeks_all_peers = |d: &Drbd| !d.peers.values().any(PeerFacts::given_up);
-        let connects = reconnects || !facts.drbd.as_ref().is_some_and(seeks_all_peers);
+        let has_no_standalone_peer = |d: &Drbd| !d.peers.values().any(PeerFacts::given_up);
+        let must_connect =
+            must_reconnect_tiebreakers || !facts.drbd.as_ref().is_some_and(has_no_standalone_peer);
         // The request is refused on a Primary that serves alone and whose replica may be damaged.
         // Connecting would start a resync from that replica, and the usermode helper would refuse
         // the resync and drop the connection again.
         let serves_alone = |d: &Drbd| d.suspended.is_none() && !d.settled();
-        if (connects || facts.refused_as_source) && !reconnects && self.is_primary() {
-            let serves = facts.drbd.as_ref().is_some_and(serves_alone);
-            self.add_findings(facts.damage().filter(|_| serves));
+        if (must_connect || facts.refused_as_source)
+            && !must_reconnect_tiebreakers
+            && self.is_primary()
+        {
+            let is_serving_alone = facts.drbd.as_ref().is_some_and(serves_alone);
+            self.add_findings(facts.damage().filter(|_| is_serving_alone));
         }
-        if connects {
+        if must_connect {
             self.add_step(Action::Connect, drbd_deadline);
         }
-        if reconnects || !facts.drbd.as_ref().is_some_and(Drbd::settled) {
+        if must_reconnect_tiebreakers || !facts.drbd.as_ref().is_some_and(Drbd::settled) {
             self.add_step(Action::Settle, settle_deadline);
         }
         self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
     }
 
     /// Plans new metadata for a disk that has metadata but a blank data area, so that the disk is
-    /// resynced in full. Returns whether it did. If the metadata claims a complete replica, only
-    /// `prepare` resets it, because the disk with that replica may merely have another name now.
-    fn reset_metadata_of_blank_disk(&mut self, volume: u16, disk: &Path, prepare: bool) -> bool {
+    /// resynced in full. Returns whether it added those steps. If the metadata claims a complete
+    /// replica, only `prepare` resets it, because the disk with that replica may merely have
+    /// another device name now.
+    fn reset_metadata_of_blank_disk(
+        &mut self,
+        volume: u16,
+        disk: &Path,
+        is_prepare_request: bool,
+    ) -> bool {
         let Some(BackingDisk::Metadata { consistent, .. }) = self.facts.disks.get(&volume) else {
             return false;
         };
-        let blank = self.facts.disk_mismatches.get(&volume) == Some(&DiskMismatch::Blank);
-        if !blank || (*consistent && !prepare) {
+        let is_data_area_blank =
+            self.facts.disk_mismatches.get(&volume) == Some(&DiskMismatch::Blank);
+        if !is_data_area_blank || (*consistent && !is_prepare_request) {
             return false;
         }
         self.add_warning(
@@ -450,14 +472,14 @@ impl Planner<'_> {
             );
         }
         let drbd = self.facts.drbd.as_ref();
-        if let Some(active) = drbd
+        if let Some(active_node) = drbd
             .filter(|d| d.differs_here().is_some())
             .and_then(Drbd::primary_peer)
         {
             self.add_warning(
                 Code::OutOfSync,
                 &name,
-                format!("this replica differs from that of {active}, which overwrites it when it returns, unless a verify has found {active} damaged"),
+                format!("this replica differs from that of {active_node}, which overwrites it when it returns, unless a verify has found {active_node} damaged"),
                 format!("`failover verify {name} --last` says which one is correct"),
             );
         }
@@ -479,18 +501,18 @@ impl Planner<'_> {
         };
         self.check_all_connected(drbd);
         let ledger = &self.facts.ledger;
-        // The run resumes an initialization that began on this node and was killed, failed or lost
+        // This run resumes an initialization that began on this node and was killed, failed or lost
         // power. The data on the disks then comes from this node.
-        let resuming = ledger.initializing
+        let resumes_initialization = ledger.initializing
             && ledger.epoch == 0
             && drbd.all_disks(Disk::UpToDate)
             && drbd.primary_peer().is_none();
-        let initialised = ledger.epoch == 1
+        let is_already_initialized = ledger.epoch == 1
             && ledger.serving
             && ledger.owner.as_deref() == Some(&self.facts.node)
             && drbd.role == Role::Primary
             && self.facts.mount.store.is_some();
-        if initialised {
+        if is_already_initialized {
             self.add_warning(
                 Code::NothingToDo,
                 &name,
@@ -503,38 +525,43 @@ impl Planner<'_> {
             }
             return;
         }
-        if !resuming {
+        if !resumes_initialization {
             // A disconnected peer passes this test although its disks are unknown, because
             // `check_all_connected` has already refused the request in that case.
-            let untouched = |peer: &PeerFacts| {
-                let idle = |v: &PeerVolume| v.replication == Replication::Idle;
+            let is_peer_uninitialized = |peer: &PeerFacts| {
+                let is_replication_idle = |v: &PeerVolume| v.replication == Replication::Idle;
                 !peer.connected()
-                    || (peer.all_disks(Disk::Inconsistent) && peer.volumes.values().all(idle))
+                    || (peer.all_disks(Disk::Inconsistent)
+                        && peer.volumes.values().all(is_replication_idle))
             };
             let is_just_created = |v: &VolumeFacts| v.current_uuid == Some(UUID_JUST_CREATED);
-            let fresh = drbd.all_disks(Disk::Inconsistent)
-                && drbd.copies().all(|(_, peer)| untouched(peer))
+            let are_disks_fresh = drbd.all_disks(Disk::Inconsistent)
+                && drbd.copies().all(|(_, peer)| is_peer_uninitialized(peer))
                 && drbd.volumes.values().all(is_just_created)
                 && drbd.role == Role::Secondary
                 && drbd.primary_peer().is_none()
                 && ledger.epoch == 0
                 && ledger.fsid.is_none();
-            if !fresh {
-                let seen: Vec<_> = drbd
+            if !are_disks_fresh {
+                let volume_descriptions: Vec<_> = drbd
                     .volumes
                     .iter()
                     .map(|(n, v)| {
-                        let others = drbd.copies().filter_map(|(_, p)| p.volumes.get(n));
-                        let others: String = others.map(|v| format!("/{}", v.disk)).collect();
+                        let peer_volumes = drbd.copies().filter_map(|(_, p)| p.volumes.get(n));
+                        let peer_disk_states: String =
+                            peer_volumes.map(|v| format!("/{}", v.disk)).collect();
                         let uuid = v.current_uuid;
                         let generation = uuid.map_or("unknown".into(), |u| format!("{u:016X}"));
-                        format!("volume {n} {}{others} generation {generation}", v.disk)
+                        format!(
+                            "volume {n} {}{peer_disk_states} generation {generation}",
+                            v.disk
+                        )
                     })
                     .collect();
                 self.add_error(
                     Code::NotDayZero,
                     &name,
-                    format!("these are not fresh disks: {}, epoch {}", seen.join(", "), ledger.epoch),
+                    format!("these are not fresh disks: {}, epoch {}", volume_descriptions.join(", "), ledger.epoch),
                     format!("if it was initialised before, use `failover start {name}` or `handover`; to start over, on all nodes: `failover down {name}`, `failover wipe-metadata {name} --erase \"who: why\"`, `failover prepare {name}`"),
                 );
             }
@@ -556,15 +583,15 @@ impl Planner<'_> {
         self.check_mount_point();
         let device = self.store_device();
         if drbd.role != Role::Primary {
-            if zeroed && !resuming {
+            if zeroed && !resumes_initialization {
                 self.add_step(Action::SkipInitialSync, deadlines.drbd);
             }
-            let action = if resuming || zeroed {
+            let promote_action = if resumes_initialization || zeroed {
                 Action::Promote
             } else {
                 Action::InitializeFromHere
             };
-            self.add_step(action, deadlines.promote);
+            self.add_step(promote_action, deadlines.promote);
         }
         if ledger.fsid.is_none() && self.facts.mount.store.is_none() {
             self.add_step(

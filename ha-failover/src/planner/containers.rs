@@ -16,11 +16,13 @@ use crate::model::plan::Irreversible;
 use crate::placement::{ContainerSpec, listed};
 
 impl<'a> Planner<'a> {
-    pub(super) fn plan_container_restart(&mut self, container: &str, if_ended: bool) {
+    pub(super) fn plan_container_restart(&mut self, container: &str, only_if_ended: bool) {
         let Some(spec) = self.require_container_on_active_node(container) else {
             return;
         };
-        if if_ended && (self.container_is_running(container) || self.is_kept_stopped(container)) {
+        if only_if_ended
+            && (self.container_is_running(container) || self.is_kept_stopped(container))
+        {
             return;
         }
         if self.is_kept_stopped(container) {
@@ -36,9 +38,9 @@ impl<'a> Planner<'a> {
             );
         }
         // A failed restart should leave the container running even if it was already down, so the
-        // rollback starts it (the inverse of a stop). That is not needed with `if_ended`, whose
-        // caller is a cluster manager that retries by itself.
-        if !self.container_is_running(container) && !if_ended {
+        // rollback starts it (the inverse of a stop). That is not needed with `only_if_ended`,
+        // whose caller is a cluster manager that retries by itself.
+        if !self.container_is_running(container) && !only_if_ended {
             self.add_rollback(
                 0,
                 &Action::StopContainer {
@@ -47,7 +49,7 @@ impl<'a> Planner<'a> {
             );
         }
         self.add_container_stop(spec);
-        self.add_container_start(spec, !if_ended);
+        self.add_container_start(spec, !only_if_ended);
     }
 
     pub(super) fn plan_container_stop(&mut self, container: &str) {
@@ -81,9 +83,9 @@ impl<'a> Planner<'a> {
             return;
         };
         let name = spec.name.clone();
-        let allow = Action::AllowStart { name: name.clone() };
+        let allow_start_action = Action::AllowStart { name: name.clone() };
         if self.is_kept_stopped(container) {
-            self.add_step(allow.clone(), QUICK_STEP_DEADLINE);
+            self.add_step(allow_start_action.clone(), QUICK_STEP_DEADLINE);
         }
         if self.container_is_running(container) {
             return;
@@ -106,7 +108,7 @@ impl<'a> Planner<'a> {
         }
         self.check_addresses_are_free(container);
         if self.is_kept_stopped(container) {
-            self.add_rollback(0, &allow);
+            self.add_rollback(0, &allow_start_action);
         }
         self.add_rollback(0, &Action::StartContainer { name });
         self.add_container_start(spec, true);
@@ -121,22 +123,26 @@ impl<'a> Planner<'a> {
             .get(container)
             .into_iter()
             .flat_map(|it| &it.addresses);
-        let mut conflicts = own_addresses.filter_map(|address| {
-            let mut others = containers
+        let mut address_conflicts = own_addresses.filter_map(|address| {
+            let mut other_containers = containers
                 .iter()
                 .filter(|(name, it)| *name != container && !it.kept_stopped);
             Some((
                 address,
-                others.find(|(_, it)| it.addresses.contains(address))?.0,
+                other_containers
+                    .find(|(_, it)| it.addresses.contains(address))?
+                    .0,
             ))
         });
-        if let Some((address, other)) = conflicts.next().filter(|_| self.is_kept_stopped(container))
+        if let Some((address, other_container)) = address_conflicts
+            .next()
+            .filter(|_| self.is_kept_stopped(container))
         {
             self.add_error(
                 Code::ContainerAddress,
                 format!("container {container}"),
-                format!("container {other} has its address, {address}"),
-                format!("change the address in its configuration, or run `failover stop-container {} {other}` first", self.resource_name()),
+                format!("container {other_container} has its address, {address}"),
+                format!("change the address in its configuration, or run `failover stop-container {} {other_container}` first", self.resource_name()),
             );
         }
     }
@@ -150,11 +156,12 @@ impl<'a> Planner<'a> {
         // The container's present state is saved as a snapshot under the first unused name of
         // `keep_as`, `keep_as-2` and so on. An interrupted run's snapshot is not reused, because
         // the container may have run since.
-        let numbered = (2..).map(|number| format!("{keep_as}-{number}"));
-        let mut names = std::iter::once(keep_as.to_owned()).chain(numbered);
-        let keep_as = names.find(|name| self.find_snapshot(container, name).is_none());
-        let runs_again = !self.is_kept_stopped(container);
-        if runs_again && !self.container_is_running(container) {
+        let numbered_names = (2..).map(|number| format!("{keep_as}-{number}"));
+        let mut candidate_names = std::iter::once(keep_as.to_owned()).chain(numbered_names);
+        let unused_name =
+            candidate_names.find(|name| self.find_snapshot(container, name).is_none());
+        let restarts_container = !self.is_kept_stopped(container);
+        if restarts_container && !self.container_is_running(container) {
             self.add_rollback(
                 0,
                 &Action::StopContainer {
@@ -163,7 +170,7 @@ impl<'a> Planner<'a> {
             );
         }
         self.add_container_stop(spec);
-        self.plan_snapshot(container, &keep_as.unwrap_or_default());
+        self.plan_snapshot(container, &unused_name.unwrap_or_default());
         self.mark_irreversible(Irreversible::StepsDone);
         self.add_step(
             Action::RollBack {
@@ -172,13 +179,13 @@ impl<'a> Planner<'a> {
             },
             SUBVOLUME_DEADLINE,
         );
-        let rolled_back = self.steps.len();
-        if runs_again {
+        let first_step_after_restore = self.steps.len();
+        if restarts_container {
             self.add_container_start(spec, true);
         }
         for (index, step) in self.steps.iter_mut().enumerate() {
-            step.in_gap = runs_again;
-            step.stays = index >= rolled_back && !step.optional;
+            step.in_gap = restarts_container;
+            step.stays = index >= first_step_after_restore && !step.optional;
         }
     }
 
@@ -240,12 +247,12 @@ impl<'a> Planner<'a> {
         let resource = self.resource;
         let spec = resource.containers.iter().find(|c| c.name == container);
         if spec.is_none() {
-            let names: Vec<_> = resource.containers.iter().map(|c| &c.name).collect();
+            let placed_names: Vec<_> = resource.containers.iter().map(|c| &c.name).collect();
             self.add_error(
                 Code::ContainerMissing,
                 format!("container {container}"),
                 format!("the placement of {} has no such container", resource.name),
-                format!("it has {}", listed(&names)),
+                format!("it has {}", listed(&placed_names)),
             );
         }
         spec.filter(|_| !self.report_if_container_frozen(container, false))

@@ -2,7 +2,8 @@
 //! node.
 //!
 //! As with one resource, each node does its part: the target node waits, and the active node
-//! releases. Both print the same complete plan. If any resource cannot move, none is planned.
+//! releases. Both nodes print the same complete plan. If any resource cannot move, nothing is
+//! planned.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -111,13 +112,13 @@ impl fmt::Display for GroupPlan {
     }
 }
 
-/// What the peer reports about a resource.
+/// What the peer reports about a resource before a switchover.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerReport {
     /// The digest of the peer's placement, if known.
     pub placement: Option<String>,
-    /// Whether the peer is waiting to take over.
+    /// Whether the peer is waiting to take over the resource.
     pub armed: Armed,
 }
 
@@ -138,11 +139,12 @@ pub(crate) fn plan_group(
         .map_or_else(String::new, |(facts, _)| facts.node.clone());
     let mut refusals = Vec::new();
     let (mut takes, mut gives, mut stays) = (Vec::new(), Vec::new(), Vec::new());
-    let nodes: BTreeSet<&String> = resources.iter().flat_map(|(_, r)| r.nodes.keys()).collect();
+    let placement_nodes: BTreeSet<&String> =
+        resources.iter().flat_map(|(_, r)| r.nodes.keys()).collect();
     if let GroupRequest::Evacuate { node: drained } = group
-        && !nodes.contains(drained)
+        && !placement_nodes.contains(drained)
     {
-        let nodes: Vec<_> = nodes.into_iter().collect();
+        let placement_nodes: Vec<_> = placement_nodes.into_iter().collect();
         return Err(vec![Refusal {
             request: group.name().to_owned(),
             resource: drained.clone(),
@@ -150,7 +152,7 @@ pub(crate) fn plan_group(
                 Code::NodeNotInPlacement,
                 drained,
                 "the placement has no node of this name",
-                format!("its nodes are {}", listed(&nodes)),
+                format!("its nodes are {}", listed(&placement_nodes)),
             )],
         }]);
     }
@@ -164,7 +166,7 @@ pub(crate) fn plan_group(
             |request: &str| facts.open.as_ref().is_some_and(|o| o.request == request);
         let is_primary = facts.drbd.as_ref().is_some_and(|d| d.role == Role::Primary);
         let primary_peer = facts.drbd.as_ref().and_then(|d| d.primary_peer());
-        let serving = if is_primary {
+        let active_node = if is_primary {
             Some(facts.node.as_str())
         } else {
             primary_peer
@@ -174,25 +176,25 @@ pub(crate) fn plan_group(
             GroupRequest::Evacuate { node: drained } => node == drained,
             GroupRequest::Balance => node != target,
         };
-        let report = peer_report(&resource.name);
+        let report_from_peer = peer_report(&resource.name);
         let request =
             if is_target && (primary_peer.is_some_and(must_leave) || is_interrupted("handover")) {
-                Request::handover(report.placement)
+                Request::handover(report_from_peer.placement)
             } else if !is_target
                 && ((is_primary && must_leave(&facts.node)) || is_interrupted("release"))
             {
                 Request::Release {
                     to: Some(target.to_owned()),
-                    peer_placement: report.placement,
-                    peer_armed: report.armed,
+                    peer_placement: report_from_peer.placement,
+                    peer_armed: report_from_peer.armed,
                 }
-            } else if let Some(serving) = serving {
-                let why = if must_leave(serving) {
-                    format!("switches over from {serving} to {target}")
+            } else if let Some(active_node) = active_node {
+                let no_action_reason = if must_leave(active_node) {
+                    format!("switches over from {active_node} to {target}")
                 } else {
-                    format!("already active on {serving}")
+                    format!("already active on {active_node}")
                 };
-                stays.push((resource.name.clone(), why));
+                stays.push((resource.name.clone(), no_action_reason));
                 continue;
             } else if facts.ledger.handed_back {
                 stays.push((resource.name.clone(), "left to other tools".into()));

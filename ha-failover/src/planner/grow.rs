@@ -1,4 +1,5 @@
-//! Plans the use of larger disks: partition, DRBD's device, file system.
+//! Plans `grow`, which makes use of enlarged disks: it grows the partition, then the DRBD device,
+//! then the file system.
 //!
 //! DRBD enlarges a device to what both disks offer, and only while one node is Primary. So the
 //! standby only prepares its disk, and the active node does the rest.
@@ -16,14 +17,14 @@ use crate::model::facts::{Disk, Role};
 /// unused space than that is no reason to grow the store.
 const MAX_BTRFS_SECTOR_BYTES: u64 = 64 << 10;
 
-/// The minimum new size of a Btrfs that the kernel accepts.
+/// The smallest size to which the kernel resizes a Btrfs file system.
 const MIN_BTRFS_RESIZE_BYTES: u64 = 256 << 20;
 
 impl Planner<'_> {
-    pub(super) fn plan_store_growth(&mut self, peer_offers: Option<u64>, wait_sync: bool) {
+    pub(super) fn plan_store_growth(&mut self, peer_usable_bytes: Option<u64>, wait_sync: bool) {
         let facts = self.facts;
         let name = self.resource_name();
-        let peer = self.peer_names_text();
+        let peer_names = self.peer_names_text();
         let Some(drbd) = self.require_drbd_up() else {
             return;
         };
@@ -55,17 +56,17 @@ impl Planner<'_> {
                 continue;
             };
             let disk = conf.disk.display().to_string();
-            let mut grows = false;
-            if let Some(whole) = facts.whole_disks.get(&number) {
-                match (whole.room, &whole.no_room) {
-                    (Some((now, possible)), _) if possible > now => {
-                        grows = true;
+            let mut volume_can_grow = false;
+            if let Some(whole_disk) = facts.whole_disks.get(&number) {
+                match (whole_disk.room, &whole_disk.no_room) {
+                    (Some((current_size, possible_size)), _) if possible_size > current_size => {
+                        volume_can_grow = true;
                         self.add_step(
                             Action::GrowPartition {
                                 volume: number,
-                                disk: whole.disk.clone(),
-                                number: whole.number,
-                                to: possible,
+                                disk: whole_disk.disk.clone(),
+                                number: whole_disk.number,
+                                to: possible_size,
                             },
                             QUICK_STEP_DEADLINE,
                         );
@@ -79,39 +80,42 @@ impl Planner<'_> {
                     _ => {}
                 }
             }
-            let backing = facts.backing.get(&number);
-            let offers = backing.and_then(|b| b.offers);
-            let size = volume.size.unwrap_or(0);
+            let backing_disk = facts.backing.get(&number);
+            let usable_bytes = backing_disk.and_then(|b| b.offers);
+            let device_size = volume.size.unwrap_or(0);
             // A volume can grow if its disk offers more space than the volume uses. If the usable
             // space is unknown, the disk's raw size is compared instead, but only if the ledger
             // records no earlier size of the disk.
-            grows |= match (offers, backing) {
-                (Some(offers), _) => offers > size,
-                (None, Some(backing)) => backing.noted.is_none() && backing.size > size,
+            volume_can_grow |= match (usable_bytes, backing_disk) {
+                (Some(usable_bytes), _) => usable_bytes > device_size,
+                (None, Some(backing_disk)) => {
+                    backing_disk.noted.is_none() && backing_disk.size > device_size
+                }
                 _ => false,
             };
             usage_texts.push(format!(
                 "{disk} of volume {number} has {} in use",
-                human::bytes(size)
+                human::bytes(device_size)
             ));
-            any_volume_grows |= grows;
-            if !grows || !is_primary {
+            any_volume_grows |= volume_can_grow;
+            if !volume_can_grow || !is_primary {
                 continue;
             }
             if number == self.resource.volume
-                && let Some(theirs) = peer_offers.filter(|theirs| *theirs <= size)
+                && let Some(peer_usable_bytes) =
+                    peer_usable_bytes.filter(|bytes| *bytes <= device_size)
             {
                 self.add_error(
                     Code::PeerDiskSmaller,
                     &name,
                     format!(
-                        "the disk of {peer} offers {}, and {} are in use: DRBD uses the \
+                        "the disk of {peer_names} offers {}, and {} are in use: DRBD uses the \
                          smaller disk's size",
-                        human::bytes(theirs),
-                        human::bytes(size)
+                        human::bytes(peer_usable_bytes),
+                        human::bytes(device_size)
                     ),
                     format!(
-                        "enlarge that disk, run `failover grow {name}` on {peer}, then \
+                        "enlarge that disk, run `failover grow {name}` on {peer_names}, then \
                      here again"
                     ),
                 );
@@ -124,9 +128,9 @@ impl Planner<'_> {
                 self.resource.deadlines.drbd,
             );
         }
-        let grows_device =
+        let is_grow_device_step =
             |s: &crate::model::plan::Step| matches!(s.action, Action::GrowDevice { .. });
-        let any_device_grows = self.steps.iter().any(grows_device);
+        let any_device_grows = self.steps.iter().any(is_grow_device_step);
         if any_device_grows || !is_primary {
             self.check_all_in_sync(drbd);
         }
@@ -135,28 +139,32 @@ impl Planner<'_> {
                 Code::PeerDiskNotUpToDate,
                 &name,
                 format!(
-                    "the added space is synced to {peer} afterwards; until then its disk \
+                    "the added space is synced to {peer_names} afterwards; until then its disk \
                  is not UpToDate, and it cannot take over"
                 ),
                 format!("choose a suitable time; `failover wait-sync {name}` waits for the resync"),
             );
         }
-        let size = drbd.volumes.get(&self.resource.volume).and_then(|v| v.size);
-        let store_is_smaller = match (store.and_then(|s| s.size), size) {
-            (Some(store), Some(size)) => size >= store.saturating_add(MAX_BTRFS_SECTOR_BYTES),
+        let device_size = drbd.volumes.get(&self.resource.volume).and_then(|v| v.size);
+        let store_is_smaller = match (store.and_then(|s| s.size), device_size) {
+            (Some(store), Some(device_size)) => {
+                device_size >= store.saturating_add(MAX_BTRFS_SECTOR_BYTES)
+            }
             _ => false,
         };
         if is_primary && (any_device_grows || store_is_smaller) {
             let store_volume = self.resource.volume;
-            let partition = self.steps.iter().find_map(|s| match s.action {
+            let grown_partition_size = self.steps.iter().find_map(|s| match s.action {
                 Action::GrowPartition { volume, to, .. } if volume == store_volume => Some(to),
                 _ => None,
             });
-            let backing = facts
+            let backing_disk = facts
                 .backing
                 .get(&store_volume)
                 .filter(|_| any_device_grows);
-            let new_size = partition.or(backing.and_then(|b| b.offers)).or(size);
+            let new_size = grown_partition_size
+                .or(backing_disk.and_then(|b| b.offers))
+                .or(device_size);
             if let Some(new_size) = new_size.filter(|s| *s < MIN_BTRFS_RESIZE_BYTES) {
                 self.add_error(
                     Code::StoreTooSmall,
@@ -169,8 +177,13 @@ impl Planner<'_> {
                     "make the disks larger than that",
                 );
             }
-            let target = self.resource.mount.clone();
-            self.add_step(Action::GrowStore { target }, Duration::from_secs(120));
+            let mount_point = self.resource.mount.clone();
+            self.add_step(
+                Action::GrowStore {
+                    target: mount_point,
+                },
+                Duration::from_secs(120),
+            );
         }
         let sizes_are_recorded = facts.backing.iter().all(|(number, b)| {
             let volume = drbd.volumes.get(number);
@@ -194,7 +207,7 @@ impl Planner<'_> {
                 Code::NothingToDo,
                 &name,
                 "this node's disk has already been enlarged",
-                format!("run `failover grow {name}` on {peer}, the active node"),
+                format!("run `failover grow {name}` on {peer_names}, the active node"),
             );
         } else {
             self.add_error(

@@ -37,36 +37,42 @@ impl Plan {
     /// Plans `stop` and `down` without facts. Every step is attempted, even if earlier steps
     /// failed.
     ///
-    /// `running` may name containers outside the placement. `unblock` is an action that ends
-    /// suspended I/O and kills the containers; it replaces the steps that stop them.
+    /// `running_containers` may name containers outside the placement. `unblock_action` is an
+    /// action that ends suspended I/O and kills the containers; it replaces the steps that stop
+    /// them.
     pub(crate) fn forced_stop(
         resource: &Resource,
         node: &str,
         boot_id: &str,
-        running: &BTreeSet<String>,
-        unblock: Option<Action>,
+        running_containers: &BTreeSet<String>,
+        unblock_action: Option<Action>,
     ) -> Self {
-        let placed = |name: &&String| resource.containers.iter().any(|c| c.name == **name);
-        let unplaced: Vec<_> = running.iter().filter(|n| !placed(n)).cloned().collect();
-        let stop = |container: &ContainerSpec, waits_for| {
+        let is_placed = |name: &&String| resource.containers.iter().any(|c| c.name == **name);
+        let unplaced_containers: Vec<_> = running_containers
+            .iter()
+            .filter(|n| !is_placed(n))
+            .cloned()
+            .collect();
+        let stop_step = |container: &ContainerSpec, waits_for| {
             let name = container.name.clone();
             let mut step = Step::new(Action::StopContainer { name }, container.stop_within());
             step.waits_for = Some(waits_for);
             step
         };
         let mut steps = Vec::new();
-        if let Some(action) = unblock {
+        if let Some(action) = unblock_action {
             steps.push(Step::new(action, KILL_DEADLINE));
         } else {
             // Containers outside the placement stop first, because they may depend on any placed
             // container.
-            for name in &unplaced {
-                steps.push(stop(&ContainerSpec::guest(name), Vec::new()));
+            for name in &unplaced_containers {
+                steps.push(stop_step(&ContainerSpec::guest(name), Vec::new()));
             }
             for container in resource.containers.iter().rev() {
-                let mut after = resource.stops_after(container).unwrap_or_default();
-                after.extend_from_slice(&unplaced);
-                steps.push(stop(container, after));
+                let mut containers_to_stop_first =
+                    resource.stops_after(container).unwrap_or_default();
+                containers_to_stop_first.extend_from_slice(&unplaced_containers);
+                steps.push(stop_step(container, containers_to_stop_first));
             }
         }
         let (target, deadlines) = (resource.mount.clone(), &resource.deadlines);
@@ -82,7 +88,7 @@ impl Plan {
         for step in &mut steps {
             step.stays = true;
         }
-        if !running.is_empty() {
+        if !running_containers.is_empty() {
             steps.extend(super::hooks::deactivate_hook_step(resource));
         }
         Plan {
@@ -105,25 +111,25 @@ impl Planner<'_> {
     /// Adds whichever of these steps remain, with their rollback: stop the containers, unmount the
     /// store, demote the node.
     pub(super) fn add_stop_serving_steps(&mut self) {
-        self.stop_containers();
-        self.unmount_and_demote();
+        self.add_steps_to_stop_containers();
+        self.add_steps_to_unmount_and_demote();
     }
 
-    fn stop_containers(&mut self) {
+    fn add_steps_to_stop_containers(&mut self) {
         let facts = self.facts;
         let resource = self.resource;
-        let mounted = facts.mount.store.is_some();
+        let is_store_mounted = facts.mount.store.is_some();
         // The rollback must also restart the containers that an interrupted run has stopped, so it
         // needs the state from before that run.
-        let before = self.rollback_baseline.clone();
+        let baseline = self.rollback_baseline.clone();
         for container in resource.containers.iter().rev() {
             let name = container.name.clone();
             let waits_for = resource.stops_after(container);
-            let stop = Action::StopContainer { name: name.clone() };
+            let stop_action = Action::StopContainer { name: name.clone() };
             let state = facts.containers.get(&name).and_then(|c| c.state.clone());
             match state {
                 Some(ContainerState::Running | ContainerState::Monitored) => {
-                    self.add_reversible_step(stop, container.stop_within())
+                    self.add_reversible_step(stop_action, container.stop_within())
                         .waits_for = waits_for;
                     continue;
                 }
@@ -133,17 +139,17 @@ impl Planner<'_> {
                     "FROZEN: it cannot shut down",
                     "thaw it (lxc-unfreeze) and run the command again",
                 ),
-                Some(ContainerState::Other(word)) => self.add_error(
+                Some(ContainerState::Other(state_name)) => self.add_error(
                     Code::ContainerState,
                     format!("container {name}"),
-                    format!("{word}: a state change is in progress"),
+                    format!("{state_name}: a state change is in progress"),
                     "wait until it has settled and run the command again",
                 ),
                 _ => {}
             }
-            if before.running.contains(&name) {
-                self.add_rollback(0, &stop);
-                if mounted {
+            if baseline.running.contains(&name) {
+                self.add_rollback(0, &stop_action);
+                if is_store_mounted {
                     self.add_downtime_step(Action::VerifyGone { name }, QUICK_STEP_DEADLINE)
                         .waits_for = waits_for;
                 }
@@ -151,21 +157,21 @@ impl Planner<'_> {
         }
     }
 
-    fn unmount_and_demote(&mut self) {
-        let (resource, before) = (self.resource, self.rollback_baseline.clone());
+    fn add_steps_to_unmount_and_demote(&mut self) {
+        let (resource, baseline) = (self.resource, self.rollback_baseline.clone());
         let deadlines = &resource.deadlines;
-        let mounted = self.facts.mount.store.is_some();
-        let unmount = Action::Unmount {
+        let is_store_mounted = self.facts.mount.store.is_some();
+        let unmount_action = Action::Unmount {
             target: resource.mount.clone(),
         };
-        if mounted {
-            self.add_reversible_step(unmount, deadlines.unmount);
-        } else if before.was_mounted {
-            self.add_rollback(0, &unmount);
+        if is_store_mounted {
+            self.add_reversible_step(unmount_action, deadlines.unmount);
+        } else if baseline.was_mounted {
+            self.add_rollback(0, &unmount_action);
         }
         if self.is_primary() {
             self.add_reversible_step(Action::Demote, deadlines.demote);
-        } else if before.was_primary {
+        } else if baseline.was_primary {
             self.add_rollback(0, &Action::Demote);
         }
     }
@@ -199,23 +205,23 @@ impl Planner<'_> {
         self.add_step(Action::RecordReleased, QUICK_STEP_DEADLINE);
     }
 
-    /// Stops although the kernel suspends the writes, where a normal stop would
-    /// hang like any other process that accesses the store.
+    /// Plans `stop --fail-held-writes`, which stops the service even while DRBD has suspended its
+    /// writes. A normal stop would hang then, like any other process that accesses the store.
     pub(super) fn plan_stop_failing_held_writes(&mut self, accept: &Attestation) {
         let facts = self.facts;
-        let mounted = facts.mount.store.is_some();
+        let is_store_mounted = facts.mount.store.is_some();
         // A Secondary with a mounted store also counts as having lost quorum, because DRBD may
         // demote a Primary without quorum while the store is still mounted.
         let has_lost_quorum = |d: &Drbd| match d.role {
             Role::Primary => d.lacks_quorum(),
-            _ => d.quorum.is_some() && mounted,
+            _ => d.quorum.is_some() && is_store_mounted,
         };
         if facts.drbd.as_ref().is_some_and(has_lost_quorum) {
             self.plan_stop_without_quorum(accept);
             return;
         }
         let name = self.resource_name();
-        let peer = self.peer_names_text();
+        let peer_names = self.peer_names_text();
         // Writes cannot complete while I/O is suspended for fencing, or without a disk. The disk
         // may have failed, or an interrupted run of this request may have detached it.
         let cannot_write = |d: &Drbd| d.suspended_for_fencing || d.has_lost_its_disks();
@@ -241,17 +247,27 @@ impl Planner<'_> {
              suspended writes fail; these writes were never acknowledged",
             format!(
                 "`failover up {name}` rejoins this node afterwards: it keeps the writes \
-             acknowledged before it lost {peer}, and resyncs later ones from {peer}"
+             acknowledged before it lost {peer_names}, and resyncs later ones from {peer_names}"
             ),
         );
         let deadlines = &self.resource.deadlines;
         if drbd.role == Role::Primary {
-            let accepted = accept.clone();
-            self.add_downtime_step(Action::FailHeldWrites { accepted }, KILL_DEADLINE);
+            let attestation = accept.clone();
+            self.add_downtime_step(
+                Action::FailHeldWrites {
+                    accepted: attestation,
+                },
+                KILL_DEADLINE,
+            );
         }
         if facts.mount.store.is_some() {
-            let target = self.resource.mount.clone();
-            self.add_downtime_step(Action::Unmount { target }, deadlines.unmount);
+            let mount_point = self.resource.mount.clone();
+            self.add_downtime_step(
+                Action::Unmount {
+                    target: mount_point,
+                },
+                deadlines.unmount,
+            );
         }
         if drbd.role == Role::Primary {
             self.add_downtime_step(Action::Demote, deadlines.demote);
@@ -265,7 +281,7 @@ impl Planner<'_> {
     /// Downgrades to warnings the findings about anything that keeps the store busy, and returns
     /// whether there are any.
     fn downgrade_busy_store_errors(&mut self) -> bool {
-        let mut found = false;
+        let mut found_busy_store = false;
         for finding in &mut self.findings {
             if matches!(
                 finding.code,
@@ -279,14 +295,14 @@ impl Planner<'_> {
                     "the containers are stopped regardless; if the store stays \
                  busy, release it and run the command again",
                 );
-                found = true;
+                found_busy_store = true;
             }
         }
-        found
+        found_busy_store
     }
 
-    /// Plans the stop of a node that has lost quorum. DRBD lets no write through, or has made this
-    /// node Secondary while it served.
+    /// Plans the stop of a node that has lost quorum. On such a node DRBD blocks all writes, or has
+    /// forced the role to Secondary while the store was mounted.
     fn plan_stop_without_quorum(&mut self, accept: &Attestation) {
         let first_new_finding = self.findings.len();
         self.check_store_has_no_other_users();
@@ -303,11 +319,21 @@ impl Planner<'_> {
              quorum",
             "no acknowledged write is lost; another node may already be active",
         );
-        let accepted = accept.clone();
-        self.add_downtime_step(Action::CutOff { accepted }, KILL_DEADLINE);
+        let attestation = accept.clone();
+        self.add_downtime_step(
+            Action::CutOff {
+                accepted: attestation,
+            },
+            KILL_DEADLINE,
+        );
         if self.facts.mount.store.is_some() {
-            let target = self.resource.mount.clone();
-            self.add_downtime_step(Action::Unmount { target }, self.resource.deadlines.unmount);
+            let mount_point = self.resource.mount.clone();
+            self.add_downtime_step(
+                Action::Unmount {
+                    target: mount_point,
+                },
+                self.resource.deadlines.unmount,
+            );
         }
         self.add_step(Action::RecordReleased, QUICK_STEP_DEADLINE);
     }
@@ -316,8 +342,8 @@ impl Planner<'_> {
     /// service would be down until this node starts it again.
     fn check_peer_waits_to_take_over(&mut self, armed: &Armed, peer: &str) {
         let name = self.resource_name();
-        let take_back = human::duration(self.resource.deadlines.take_back);
-        let how = match armed {
+        let take_back_delay = human::duration(self.resource.deadlines.take_back);
+        let not_waiting_reason = match armed {
             Armed::Yes => return,
             Armed::Alone => {
                 self.add_warning(
@@ -325,21 +351,21 @@ impl Planner<'_> {
                     &name,
                     format!("the service stops whether or not {peer} waits to take over"),
                     format!(
-                        "if the target does not take over within {take_back}, the service \
+                        "if the target does not take over within {take_back_delay}, the service \
                          restarts on this node"
                     ),
                 );
                 return;
             }
-            Armed::No(how) => how.as_str(),
+            Armed::No(not_waiting_reason) => not_waiting_reason.as_str(),
             Armed::NotAsked => "it was not asked",
         };
         self.add_error(
             Code::PeerNotArmed,
             &name,
             format!(
-                "{peer} is not waiting to take over ({how}): the service would be down \
-             for {take_back}, then restart here"
+                "{peer} is not waiting to take over ({not_waiting_reason}): the service would be down \
+             for {take_back_delay}, then restart here"
             ),
             format!(
                 "run `failover handover {name}` on {peer} first and wait until it is \
@@ -349,19 +375,21 @@ impl Planner<'_> {
         );
     }
 
-    /// Returns the node that is to take the store: `to`, or else the only other node with a
-    /// replica. Adds an error and returns `None` if neither identifies a peer.
-    fn choose_release_target(&mut self, to: Option<&str>) -> Option<String> {
+    /// Returns the node that is to take the store: `requested_target`, or else the only other node
+    /// with a replica. Adds an error and returns `None` if neither identifies a peer.
+    fn choose_release_target(&mut self, requested_target: Option<&str>) -> Option<String> {
         let name = self.resource_name();
-        let others = self.other_replica_nodes();
-        match (to, &others[..]) {
-            (Some(to), _) if others.contains(&to) => Some(to.to_owned()),
-            (Some(to), _) => {
+        let peers = self.other_replica_nodes();
+        match (requested_target, &peers[..]) {
+            (Some(requested_target), _) if peers.contains(&requested_target) => {
+                Some(requested_target.to_owned())
+            }
+            (Some(requested_target), _) => {
                 self.add_error(
                     Code::NodeNotInPlacement,
-                    to,
+                    requested_target,
                     format!("it is not a peer with a replica of {name}"),
-                    format!("name one of {}", listed(&others)),
+                    format!("name one of {}", listed(&peers)),
                 );
                 None
             }
@@ -370,7 +398,7 @@ impl Planner<'_> {
                 self.add_error(
                     Code::PeerNotArmed,
                     &name,
-                    format!("none of {} waits to take over", listed(&others)),
+                    format!("none of {} waits to take over", listed(&peers)),
                     format!(
                         "run `failover handover {name}` on one of them first and wait \
                      until it is ready to take over; or name the target node"
@@ -394,16 +422,16 @@ impl Planner<'_> {
         self.check_peer_placement_matches(peer_placement);
         if drbd.role != Role::Primary {
             let is_recorded_owner = self.facts.ledger.owner.as_deref() == Some(&self.facts.node);
-            if let Some(serves) = drbd.primary_peer() {
+            if let Some(active_peer) = drbd.primary_peer() {
                 // A peer is already active, so at most this node's ledger remains to be updated.
                 if is_recorded_owner || self.facts.ledger.serving {
-                    let node = serves.to_owned();
+                    let node = active_peer.to_owned();
                     self.add_step(Action::RecordPeerOwns { node }, QUICK_STEP_DEADLINE);
                 } else {
                     self.add_warning(
                         Code::NothingToDo,
                         &name,
-                        format!("it is active on {serves}, not on this node"),
+                        format!("it is active on {active_peer}, not on this node"),
                         format!("for a switchover, run `failover switch {name}`"),
                     );
                 }
@@ -432,8 +460,8 @@ impl Planner<'_> {
         }
         self.warn_of_changed_placement();
         let connected_target = drbd.peers.get(&peer).filter(|p| p.connected());
-        let is_diskless = connected_target.is_some() && drbd.has_lost_its_disks();
-        if is_diskless && connected_target.is_some_and(|p| p.all_disks(Disk::UpToDate)) {
+        let has_lost_local_disks = connected_target.is_some() && drbd.has_lost_its_disks();
+        if has_lost_local_disks && connected_target.is_some_and(|p| p.all_disks(Disk::UpToDate)) {
             self.add_warning(
                 Code::DiskNotUpToDate,
                 &name,
@@ -485,9 +513,9 @@ impl Planner<'_> {
             let node = peer.clone();
             self.add_step(Action::ResyncPeer { node }, self.resource.deadlines.sync);
         }
-        self.stop_containers();
+        self.add_steps_to_stop_containers();
         self.add_deactivate_hook_before_handover();
-        self.unmount_and_demote();
+        self.add_steps_to_unmount_and_demote();
         let node = peer.clone();
         self.add_downtime_step(
             Action::AwaitPeerPrimary { node },
@@ -495,11 +523,12 @@ impl Planner<'_> {
         );
         let node = peer.clone();
         self.add_step(Action::RecordPeerOwns { node }, QUICK_STEP_DEADLINE);
-        let policy = drbd.fencing.as_ref().or(self.facts.conf.fencing.as_ref());
-        let suspends_io = policy.is_some_and(|policy| policy == "resource-and-stonith");
+        let fencing_policy = drbd.fencing.as_ref().or(self.facts.conf.fencing.as_ref());
+        let fencing_suspends_io =
+            fencing_policy.is_some_and(|policy| policy == "resource-and-stonith");
         // The warning about weak fencing does not apply if DRBD's quorum decides the failover,
         // because that mode uses no fencing.
-        if !suspends_io && !self.resource.by_quorum() {
+        if !fencing_suspends_io && !self.resource.by_quorum() {
             self.add_warning(
                 Code::WeakPromise,
                 &name,

@@ -48,10 +48,10 @@ impl Planner<'_> {
         // A resync may start from a disconnected state only to continue an interrupted run, which
         // shows in the difference that it recorded in the ledger. After any other disconnect, DRBD
         // might consider this node's bad replica the newer one, and overwrite the good replica.
-        let was_interrupted =
+        let resumes_interrupted_resync =
             self.facts.ledger.differs_kib.is_some() && self.facts.split_brain.is_none();
         let connected_peer = drbd.peers.get(&peer).filter(|p| p.connected());
-        if connected_peer.is_none() && !was_interrupted {
+        if connected_peer.is_none() && !resumes_interrupted_resync {
             self.check_connected_to(drbd, &[&peer]);
             return;
         }
@@ -64,11 +64,11 @@ impl Planner<'_> {
             );
         }
         if let Some(kib) = drbd.marked(&peer) {
-            let size = human::kib(kib);
+            let out_of_sync_size = human::kib(kib);
             self.add_warning(
                 Code::OutOfSync,
                 &name,
-                format!("{size} of this replica will be overwritten from {peer}"),
+                format!("{out_of_sync_size} of this replica will be overwritten from {peer}"),
                 "until the resync ends this node cannot take over",
             );
             self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
@@ -82,19 +82,20 @@ impl Planner<'_> {
     /// if its replica differs, another node whose replica differs, the active node, the preferred
     /// node.
     fn choose_sync_source(&self, drbd: &Drbd) -> String {
-        let others = self.other_replica_nodes();
-        let differing_peer = || others.iter().copied().find(|n| drbd.marked(n).is_some());
-        let preferred_peer = || others.first().copied();
+        let peers = self.other_replica_nodes();
+        let differing_peer = || peers.iter().copied().find(|n| drbd.marked(n).is_some());
+        let preferred_peer = || peers.first().copied();
         let active_peer = drbd.primary_peer();
         let differing_active_peer = active_peer.filter(|n| drbd.marked(n).is_some());
-        let source = differing_active_peer
+        let sync_source = differing_active_peer
             .or_else(differing_peer)
             .or(active_peer)
             .or_else(preferred_peer);
-        source.unwrap_or_default().to_owned()
+        sync_source.unwrap_or_default().to_owned()
     }
 
-    /// Applies the settings of drbd.conf that can change while DRBD runs.
+    /// Adds a step that applies those changed settings of drbd.conf that can change while DRBD
+    /// runs, and warns of the changes that cannot be applied.
     fn adjust_drbd_settings(&mut self) {
         let (name, facts) = (self.resource_name(), self.facts);
         for change in &facts.differs_offline {
@@ -109,12 +110,17 @@ impl Planner<'_> {
             let remedy = "the file is applied on this node; reload the other nodes, too";
             self.add_warning(Code::ResourceDiffers, &name, drift.to_string(), remedy);
         }
-        let mut settings: Vec<_> = facts.drift.iter().map(|d| d.setting.clone()).collect();
-        settings.dedup();
+        let mut changed_settings: Vec<_> = facts.drift.iter().map(|d| d.setting.clone()).collect();
+        changed_settings.dedup();
         // A change of settings would block in the kernel while writes are suspended, so
         // `require_drbd_up` must refuse that case.
-        if !settings.is_empty() && self.require_drbd_up().is_some() {
-            self.add_step(Action::Adjust { settings }, self.resource.deadlines.drbd);
+        if !changed_settings.is_empty() && self.require_drbd_up().is_some() {
+            self.add_step(
+                Action::Adjust {
+                    settings: changed_settings,
+                },
+                self.resource.deadlines.drbd,
+            );
         }
     }
 
@@ -167,19 +173,19 @@ impl Planner<'_> {
             .into_iter()
             .filter(|d| !identity_changes.contains(d))
             .collect();
-        for what in identity_changes {
+        for difference in identity_changes {
             self.add_error(
                 Code::PlacementDiffers,
                 &name,
-                format!("the file describes another store: {what}"),
+                format!("the file describes another store: {difference}"),
                 "give the new store a resource of its own, or correct the file",
             );
         }
-        for what in other_changes {
+        for difference in other_changes {
             self.add_warning(
                 Code::PlacementDiffers,
                 &name,
-                what,
+                difference,
                 "`here` is the file, `there` is the placement in use; the file will be applied on this node",
             );
         }

@@ -1,5 +1,5 @@
-//! Deliberate faults in the planner, which the simulator's random histories
-//! must find.
+//! Deliberate faults in the planner. A test injects each of them, to prove that the simulator's
+//! random histories detect it.
 
 use std::cell::Cell;
 
@@ -7,16 +7,16 @@ use crate::base::finding::Code;
 use crate::model::plan::{EvidenceNeed, Step, Undo};
 
 thread_local! {
-    static FAULT: Cell<Option<Fault>> = const { Cell::new(None) };
+    static INJECTED_FAULT: Cell<Option<Fault>> = const { Cell::new(None) };
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// A finding that should refuse a request is ignored.
+    /// The planner ignores errors with this code, which should refuse the request.
     Ignores(Code),
-    /// A step is left out.
+    /// The plan omits the steps whose action has this name.
     Omits(&'static str),
-    /// A rollback step is left out.
+    /// The rollback omits the steps whose action has this name.
     DoesNotUndo(&'static str),
     /// The plan requires evidence for only the first of several nodes that must be off.
     ProvesOne,
@@ -24,24 +24,24 @@ pub(crate) enum Fault {
 
 /// Makes the planner commit `fault` on this thread, until this is called with `None`.
 pub(crate) fn inject_planner_fault(fault: Option<Fault>) {
-    FAULT.set(fault);
+    INJECTED_FAULT.set(fault);
 }
 
 /// Whether the fault that a test has injected makes the planner ignore errors with this code.
 pub(super) fn fault_ignores_error(code: Code) -> bool {
-    FAULT.get() == Some(Fault::Ignores(code))
+    INJECTED_FAULT.get() == Some(Fault::Ignores(code))
 }
 
 /// Removes from a finished plan the step, rollback entry or evidence that the seeded fault omits.
 pub(super) fn apply_fault(
     steps: &mut Vec<Step>,
-    undo: &mut Vec<Undo>,
-    needs: &mut Vec<EvidenceNeed>,
+    rollback_steps: &mut Vec<Undo>,
+    evidence_needs: &mut Vec<EvidenceNeed>,
 ) {
-    match FAULT.get() {
+    match INJECTED_FAULT.get() {
         Some(Fault::Omits(name)) => steps.retain(|s| s.action.name() != name),
-        Some(Fault::DoesNotUndo(name)) => undo.retain(|u| u.action.name() != name),
-        Some(Fault::ProvesOne) => needs.truncate(1),
+        Some(Fault::DoesNotUndo(name)) => rollback_steps.retain(|u| u.action.name() != name),
+        Some(Fault::ProvesOne) => evidence_needs.truncate(1),
         Some(Fault::Ignores(_)) | None => {}
     }
 }

@@ -23,15 +23,15 @@ use crate::model::replica::Standing;
 use crate::placement::{StartFailed, does_not_answer, listed};
 
 impl Planner<'_> {
-    /// Adds whichever of these steps remain, with their rollback: promote by the action `promote`,
+    /// Adds whichever of these steps remain, with their rollback: promote by `promote_action`,
     /// mount, verify and claim the store, start the containers.
     ///
     /// `can_fail_back` says whether another node can serve if a container does not start here.
     /// Unless the placement decides otherwise, a failed start is rolled back only in that case.
     pub(super) fn add_start_serving_steps(
         &mut self,
-        promote: Option<Action>,
-        takeover: bool,
+        promote_action: Option<Action>,
+        is_takeover: bool,
         can_fail_back: bool,
     ) {
         let stays_after_failure = match self.resource.start_failed {
@@ -44,27 +44,32 @@ impl Planner<'_> {
         let deadlines = &resource.deadlines;
         // The rollback also undoes the steps of an interrupted earlier run, but keeps what was in
         // place before that run.
-        let before = self.rollback_baseline.clone();
-        if let Some(action) = promote {
+        let baseline = self.rollback_baseline.clone();
+        if let Some(action) = promote_action {
             self.add_reversible_step(action, deadlines.promote);
-        } else if !before.was_primary {
+        } else if !baseline.was_primary {
             self.add_rollback(0, &Action::Promote);
         }
-        let mount = Action::Mount {
+        let mount_action = Action::Mount {
             device: self.store_device(),
             target: resource.mount.clone(),
         };
         if facts.mount.store.is_none() {
-            self.add_reversible_step(mount, deadlines.mount);
-        } else if !before.was_mounted {
-            self.add_rollback(0, &mount);
+            self.add_reversible_step(mount_action, deadlines.mount);
+        } else if !baseline.was_mounted {
+            self.add_rollback(0, &mount_action);
         }
         self.add_downtime_step(Action::VerifyStore, QUICK_STEP_DEADLINE);
         self.add_downtime_step(Action::CheckContainers, QUICK_STEP_DEADLINE)
             .stays = stays_after_failure;
-        let claim_step = self.steps.len();
+        let claim_step_index = self.steps.len();
         self.mark_irreversible(Irreversible::Epoch);
-        self.add_downtime_step(Action::Claim { takeover }, QUICK_STEP_DEADLINE);
+        self.add_downtime_step(
+            Action::Claim {
+                takeover: is_takeover,
+            },
+            QUICK_STEP_DEADLINE,
+        );
         self.add_activate_hook(stays_after_failure);
         for container in &resource.containers {
             // A container that is marked as kept stopped gets no steps. The mark cannot be read
@@ -75,19 +80,19 @@ impl Planner<'_> {
             }
             let name = container.name.clone();
             let waits_for = resource.starts_after(container);
-            let start = Action::StartContainer { name: name.clone() };
-            let running = facts
+            let start_action = Action::StartContainer { name: name.clone() };
+            let is_running = facts
                 .containers
                 .get(&name)
                 .is_some_and(crate::model::facts::ContainerFacts::running);
-            if running {
-                if !before.running.contains(&name) {
-                    self.add_rollback(0, &start);
+            if is_running {
+                if !baseline.running.contains(&name) {
+                    self.add_rollback(0, &start_action);
                 }
-            } else if self.report_if_container_frozen(&name, takeover) {
+            } else if self.report_if_container_frozen(&name, is_takeover) {
                 continue;
             } else {
-                let step = self.add_reversible_step(start, container.start_deadline);
+                let step = self.add_reversible_step(start_action, container.start_deadline);
                 step.stays = stays_after_failure;
                 step.waits_for.clone_from(&waits_for);
                 // The addresses are announced before the health check, which may come from another
@@ -102,35 +107,39 @@ impl Planner<'_> {
                 }
             }
             if container.ready.is_some() {
-                let ready = Action::AwaitReady { name: name.clone() };
-                let step = self.add_downtime_step(ready, container.start_deadline);
+                let await_ready_action = Action::AwaitReady { name: name.clone() };
+                let step = self.add_downtime_step(await_ready_action, container.start_deadline);
                 step.stays = stays_after_failure;
                 step.waits_for.clone_from(&waits_for);
             }
-            if !running && !container.start_delay.is_zero() && resource.is_awaited(container) {
+            if !is_running && !container.start_delay.is_zero() && resource.is_awaited(container) {
                 let deadline = container.start_delay.saturating_add(QUICK_STEP_DEADLINE);
                 let step = self.add_downtime_step(Action::AwaitStartDelay { name }, deadline);
                 step.optional = true;
                 step.waits_for = waits_for;
             }
         }
-        let demotes = self
+        let rollback_demotes = self
             .rollback_steps
             .iter()
             .any(|u| u.action == Action::Demote);
         // The rollback ends by recording in the ledger that this node no longer serves, unless the
         // node was already serving before and stays Primary.
-        if demotes || !before.was_serving {
-            let claimed_in = facts.ledger.claimed_in.as_deref();
-            let already_claimed = facts.ledger.serving && claimed_in == Some(&facts.boot_id);
-            let from = if already_claimed { 0 } else { claim_step };
-            self.append_to_rollback(from, Action::RecordReleased, QUICK_STEP_DEADLINE);
+        if rollback_demotes || !baseline.was_serving {
+            let boot_id_of_claim = facts.ledger.claimed_in.as_deref();
+            let already_claimed = facts.ledger.serving && boot_id_of_claim == Some(&facts.boot_id);
+            let rollback_from_step = if already_claimed { 0 } else { claim_step_index };
+            self.append_to_rollback(
+                rollback_from_step,
+                Action::RecordReleased,
+                QUICK_STEP_DEADLINE,
+            );
         }
     }
 
     /// Reports a frozen container, and returns whether `name` is frozen. A start does not thaw it.
     /// In a takeover this is only a warning, so that the other containers still start.
-    pub(super) fn report_if_container_frozen(&mut self, name: &str, takeover: bool) -> bool {
+    pub(super) fn report_if_container_frozen(&mut self, name: &str, is_takeover: bool) -> bool {
         let facts = self.facts;
         let container = facts.containers.get(name);
         if container.is_none_or(|c| c.state != Some(ContainerState::Frozen)) {
@@ -142,7 +151,7 @@ impl Planner<'_> {
             "thaw it: `lxc-unfreeze -P {} -n {name}`",
             self.resource.lxcpath.display()
         );
-        if takeover {
+        if is_takeover {
             self.add_warning(Code::ContainerState, subject, message, remedy);
         } else {
             self.add_error(Code::ContainerState, subject, message, remedy);
@@ -171,14 +180,14 @@ impl Planner<'_> {
             );
             return;
         }
-        let mut promote = Action::Promote;
+        let mut promote_action = Action::Promote;
         if drbd.role != Role::Primary {
-            let owner = ledger.owner.as_deref().filter(|o| *o != facts.node);
-            if let Some(owner) = owner {
+            let owning_peer = ledger.owner.as_deref().filter(|o| *o != facts.node);
+            if let Some(owning_peer) = owning_peer {
                 self.add_error(
                     Code::OwnedByPeer,
                     &name,
-                    format!("{owner} owns it since epoch {}", ledger.epoch),
+                    format!("{owning_peer} owns it since epoch {}", ledger.epoch),
                     advice!(
                         "start it there, or switch over with {}",
                         self.remedy_on_this_node(Run::Switch)
@@ -189,8 +198,8 @@ impl Planner<'_> {
             }
             if drbd.connected() {
                 self.check_local_data_newest(drbd);
-            } else if let Some(alone) = self.promotion_without_peer() {
-                promote = alone;
+            } else if let Some(promotion_without_peer) = self.promotion_without_peer() {
+                promote_action = promotion_without_peer;
             } else if drbd.given_up() || facts.split_brain.is_some() {
                 self.check_all_connected(drbd);
             } else {
@@ -203,9 +212,13 @@ impl Planner<'_> {
         // An interrupted demotion may have made the store's volume Secondary and left another
         // volume Primary. The resource's role is then still Primary, so the promotion is repeated.
         let may_be_partly_primary = drbd.volumes.len() > 1 && facts.mount.store.is_none();
-        let promotes = drbd.role != Role::Primary || may_be_partly_primary;
-        let is_new_epoch = promote != Action::Promote;
-        self.add_start_serving_steps(promotes.then_some(promote), is_new_epoch, false);
+        let needs_promotion = drbd.role != Role::Primary || may_be_partly_primary;
+        let starts_new_epoch = promote_action != Action::Promote;
+        self.add_start_serving_steps(
+            needs_promotion.then_some(promote_action),
+            starts_new_epoch,
+            false,
+        );
         // If some containers already run, starting the rest does not count as downtime.
         if !self.rollback_baseline.running.is_empty() {
             self.steps.iter_mut().for_each(|step| step.in_gap = false);
@@ -219,49 +232,52 @@ impl Planner<'_> {
         let Standing::Ahead { epoch } = facts.replica().standing else {
             return None;
         };
-        let promote = if facts.answers.off.contains(&peer) {
-            let status = self.resource.fence.status_command(&peer);
+        let promote_action = if facts.answers.off.contains(&peer) {
+            let status_command = self.resource.fence.status_command(&peer);
             self.fence_evidence_needs.push(EvidenceNeed {
                 node: peer.clone(),
-                from: status.map_or("the fence device".into(), |it| format!("`{it}`")),
+                from: status_command.map_or("the fence device".into(), |it| format!("`{it}`")),
                 bystander: true,
             });
-            let off = vec![peer.clone()];
-            Action::PromoteFenced { off }
+            let powered_off_nodes = vec![peer.clone()];
+            Action::PromoteFenced {
+                off: powered_off_nodes,
+            }
         } else {
             facts.refused_as_source.then_some(Action::Promote)?
         };
         self.warn_replica_is_ahead(&peer, epoch);
-        Some(promote)
+        Some(promote_action)
     }
 
     /// Refuses a start because some peers are unreachable and may have taken over.
     fn refuse_start_without_peers(&mut self, drbd: &Drbd) {
         let name = self.resource_name();
         let ledger = &self.facts.ledger;
-        let apart = drbd.apart();
-        let silent = does_not_answer(&apart);
-        let (peer, is_single) = (listed(&apart), apart.len() < 2);
-        let it = if is_single { "it" } else { "one of them" };
+        let disconnected_nodes = drbd.apart();
+        let no_answer_text = does_not_answer(&disconnected_nodes);
+        let (peer_names, is_single_peer) =
+            (listed(&disconnected_nodes), disconnected_nodes.len() < 2);
+        let peer_pronoun = if is_single_peer { "it" } else { "one of them" };
         let evidence = if ledger.serving {
             format!(
-                "this node was active in epoch {} when it failed, and {silent}: {it} may have \
+                "this node was active in epoch {} when it failed, and {no_answer_text}: {peer_pronoun} may have \
                  taken over since, and this data may be outdated",
                 ledger.epoch
             )
         } else {
             format!(
-                "{silent}, so it is not known whether {it} took over since epoch {}",
+                "{no_answer_text}, so it is not known whether {peer_pronoun} took over since epoch {}",
                 ledger.epoch
             )
         };
-        let is_off = if is_single { "is off" } else { "are off" };
+        let is_off_text = if is_single_peer { "is off" } else { "are off" };
         self.add_error(
             Code::AskThePeer,
             &name,
             evidence,
             advice!(
-                "restore {peer} or the link and run {}; if {peer} {is_off} permanently, use `failover takeover {name}`",
+                "restore {peer_names} or the link and run {}; if {peer_names} {is_off_text} permanently, use `failover takeover {name}`",
                 self.remedy_on_this_node(Run::Up)
             ),
         );
@@ -270,11 +286,14 @@ impl Planner<'_> {
     /// Returns the node that hands the store over: the Primary that DRBD shows, or else the owner
     /// in this node's ledger, or else the preferred peer.
     fn handover_source(&self, drbd: &Drbd) -> String {
-        let others = self.other_replica_nodes();
+        let peers = self.other_replica_nodes();
         let owner = self.facts.ledger.owner.as_deref();
-        let recorded = || owner.filter(|o| others.contains(o));
-        let preferred = || others.first().copied();
-        let source = drbd.primary_peer().or_else(recorded).or_else(preferred);
+        let recorded_owner = || owner.filter(|o| peers.contains(o));
+        let preferred_peer = || peers.first().copied();
+        let source = drbd
+            .primary_peer()
+            .or_else(recorded_owner)
+            .or_else(preferred_peer);
         source.unwrap_or_default().to_owned()
     }
 
@@ -306,63 +325,71 @@ impl Planner<'_> {
             self.add_start_serving_steps(None, false, !rolls_back);
             return;
         }
-        let source = self.handover_source(drbd);
-        self.check_connected_to(drbd, &[&source]);
-        let peer = drbd.peers.get(&source).filter(|p| p.connected());
-        let source_is_diskless = peer.is_some_and(|p| p.has_lost_its_disks());
+        let source_node = self.handover_source(drbd);
+        self.check_connected_to(drbd, &[&source_node]);
+        let connected_source = drbd.peers.get(&source_node).filter(|p| p.connected());
+        let source_is_diskless = connected_source.is_some_and(|p| p.has_lost_its_disks());
         if source_is_diskless && drbd.all_disks(Disk::UpToDate) {
             self.add_warning(
                 Code::PeerDiskNotUpToDate,
                 &name,
-                format!("the disk of {source} is detached: there is no redundancy"),
-                format!("proceed with the switchover, then check the disk of {source}"),
+                format!("the disk of {source_node} is detached: there is no redundancy"),
+                format!("proceed with the switchover, then check the disk of {source_node}"),
             );
         } else {
-            self.check_in_sync_with(drbd, &source);
+            self.check_in_sync_with(drbd, &source_node);
         }
-        let off = self.require_unreachable_replicas_off(drbd, &source, power);
-        // With no Primary in sight, a node that is now off may have served last, and may have
-        // writes that both connected nodes lack.
-        if !off.is_empty() && drbd.primary_peer().is_none() {
-            let takeover = format!("use `failover takeover {name}`");
-            let (facts, off) = (self.facts, listed(&off));
+        let powered_off_nodes = self.require_unreachable_replicas_off(drbd, &source_node, power);
+        // If no connected node is Primary, a node that is now off may have served last, and may
+        // have writes that both connected nodes lack.
+        if !powered_off_nodes.is_empty() && drbd.primary_peer().is_none() {
+            let takeover_remedy = format!("use `failover takeover {name}`");
+            let (facts, powered_off_names) = (self.facts, listed(&powered_off_nodes));
             let uses_etcd = self.resource.has_record();
             // With etcd, the handover also needs a record that this replica was current. That
             // record is missing after `failover-agent forget --etcd-is-gone`, for example.
-            let lacks_proof = facts.ledger.current.is_none() && facts.resync_ended.is_none();
-            if !self.refuse_if_peer_may_have_continued(&off, &takeover) && uses_etcd && lacks_proof
+            let lacks_proof_of_current_data =
+                facts.ledger.current.is_none() && facts.resync_ended.is_none();
+            if !self.refuse_if_peer_may_have_continued(&powered_off_names, &takeover_remedy)
+                && uses_etcd
+                && lacks_proof_of_current_data
             {
                 self.add_error(
                     Code::DataMayBeStale,
                     &name,
-                    format!("nothing shows that the replica was current when {off} failed"),
-                    format!("connect to {off} if its disk can still be read; otherwise {takeover}"),
+                    format!("nothing shows that the replica was current when {powered_off_names} failed"),
+                    format!("connect to {powered_off_names} if its disk can still be read; otherwise {takeover_remedy}"),
                 );
             }
         }
-        if drbd.unconfirmed_by(&source).is_some() {
+        if drbd.unconfirmed_by(&source_node).is_some() {
             // DRBD marks blocks as differing from the node that hands over, although no verify has
             // found a difference. Clients have seen that node's version, so it is copied here
             // before this node serves.
-            let from = source.clone();
-            self.add_step(Action::Resync { from }, self.resource.deadlines.sync);
+            let sync_source = source_node.clone();
+            self.add_step(
+                Action::Resync { from: sync_source },
+                self.resource.deadlines.sync,
+            );
         }
-        let node = source.clone();
+        let node = source_node.clone();
         self.add_step(
             Action::AwaitPeerSecondary { node },
             self.resource.deadlines.handover,
         );
-        let promote = if off.is_empty() {
+        let promote_action = if powered_off_nodes.is_empty() {
             Action::Promote
         } else {
-            Action::PromoteFenced { off }
+            Action::PromoteFenced {
+                off: powered_off_nodes,
+            }
         };
-        self.add_start_serving_steps(Some(promote), false, !rolls_back);
-        if peer.is_some_and(|p| p.role == Role::Secondary) {
+        self.add_start_serving_steps(Some(promote_action), false, !rolls_back);
+        if connected_source.is_some_and(|p| p.role == Role::Secondary) {
             self.add_warning(
                 Code::PeerNotPrimary,
                 &name,
-                format!("{source} is not active"),
+                format!("{source_node} is not active"),
                 "this node becomes active immediately",
             );
         }
@@ -378,31 +405,31 @@ impl Planner<'_> {
         power: &BTreeMap<String, Power>,
     ) -> Vec<String> {
         let name = self.resource_name();
-        let mut off = Vec::new();
+        let mut powered_off_nodes = Vec::new();
         // While the source is Primary with a quorum that excludes the others, an unreachable node
         // cannot write, and need not be off.
-        let copies = self.resource.data_nodes().len();
+        let replica_count = self.resource.data_nodes().len();
         let is_quorate = drbd
             .quorum
             .as_ref()
-            .is_some_and(|q| q.held && q.excludes_others(copies));
+            .is_some_and(|q| q.held && q.excludes_others(replica_count));
         if self.resource.by_quorum() && is_quorate && drbd.primary_peer() == Some(source) {
-            return off;
+            return powered_off_nodes;
         }
-        let others = self.other_replica_nodes().into_iter();
-        for node in others.filter(|n| *n != source && !drbd.connected_to(n)) {
-            if let (Some(Power::Off), Some(status)) =
+        let peers = self.other_replica_nodes().into_iter();
+        for node in peers.filter(|n| *n != source && !drbd.connected_to(n)) {
+            if let (Some(Power::Off), Some(status_command)) =
                 (power.get(node), self.resource.fence.status_command(node))
             {
                 self.fence_evidence_needs.push(EvidenceNeed {
                     node: node.to_owned(),
-                    from: format!("`{status}`"),
+                    from: format!("`{status_command}`"),
                     bystander: true,
                 });
-                off.push(node.to_owned());
+                powered_off_nodes.push(node.to_owned());
                 continue;
             }
-            let seen = match power.get(node) {
+            let power_state_text = match power.get(node) {
                 Some(Power::On) => "it is powered on",
                 _ => "its power state is unknown",
             };
@@ -410,7 +437,7 @@ impl Planner<'_> {
                 Code::NotConnected,
                 &name,
                 format!(
-                    "{node} also has a replica and is unreachable ({seen}): it could be \
+                    "{node} also has a replica and is unreachable ({power_state_text}): it could be \
                  active at the same time"
                 ),
                 format!(
@@ -419,6 +446,6 @@ impl Planner<'_> {
                 ),
             );
         }
-        off
+        powered_off_nodes
     }
 }

@@ -28,7 +28,7 @@ impl<'a> Planner<'a> {
                     .as_ref()
                     .and_then(|drbd| drbd.primary_peer())
                 {
-                    Some(active) => format!("run it on {active}, the active node"),
+                    Some(active_node) => format!("run it on {active_node}, the active node"),
                     None => format!("run it on the active node, or `failover start {name}`"),
                 },
             );
@@ -139,8 +139,8 @@ impl<'a> Planner<'a> {
                 "choose another name: a container is never overwritten",
             );
         }
-        let placed = self.resource.containers.iter().any(|c| c.name == into);
-        if !placed {
+        let is_placed = self.resource.containers.iter().any(|c| c.name == into);
+        if !is_placed {
             self.add_warning(
                 Code::ContainerMissing,
                 format!("container {into}"),
@@ -171,7 +171,8 @@ impl<'a> Planner<'a> {
         if !self.require_mounted_store() {
             return;
         }
-        // An incomplete snapshot may be deleted too.
+        // An incomplete snapshot may be deleted too, so the check for a complete snapshot runs only
+        // to report one that does not exist at all.
         if self.find_snapshot(container, name).is_none() {
             self.require_complete_snapshot(container, name);
         }

@@ -39,8 +39,8 @@ impl Planner<'_> {
         let is_victim = facts.node == victim;
         // A resync from this node does not prove that the split brain is over, because the peer's
         // `before-resync-target` handler may still refuse it.
-        let is_source = drbd.unsent_resync_kib().is_some();
-        if is_victim && is_source {
+        let is_sync_source = drbd.unsent_resync_kib().is_some();
+        if is_victim && is_sync_source {
             self.add_error(
                 Code::ResyncRunning,
                 &name,
@@ -49,7 +49,7 @@ impl Planner<'_> {
             );
             return;
         }
-        if drbd.connected() && facts.split_brain.is_none() && !is_source {
+        if drbd.connected() && facts.split_brain.is_none() && !is_sync_source {
             self.add_warning(
                 Code::NothingToDo,
                 &name,
@@ -58,7 +58,7 @@ impl Planner<'_> {
             );
             return;
         }
-        if facts.split_brain.is_none() && !is_source {
+        if facts.split_brain.is_none() && !is_sync_source {
             self.add_warning(
                 Code::SplitBrainSuspected,
                 &name,
@@ -67,20 +67,24 @@ impl Planner<'_> {
             );
         }
         if is_victim {
-            self.discard_victim_changes(keep, accept);
+            self.add_steps_to_discard_victim_changes(keep, accept);
         } else {
             self.add_step(Action::AwaitVictim, deadlines.handover);
             self.add_step(Action::RecordSeen, QUICK_STEP_DEADLINE);
         }
     }
 
-    /// Plans the victim's part: stop serving, save the data in `keep`, then reconnect and discard
-    /// the local changes.
-    fn discard_victim_changes(&mut self, keep: Option<&Path>, accept: &Attestation) {
+    /// Plans the victim's part: stop serving, save the data in `save_dir`, then reconnect and
+    /// discard the local changes.
+    fn add_steps_to_discard_victim_changes(
+        &mut self,
+        save_dir: Option<&Path>,
+        accept: &Attestation,
+    ) {
         let name = self.resource_name();
         let facts = self.facts;
         let deadlines = self.resource.deadlines.clone();
-        let Some(keep) = keep else {
+        let Some(save_dir) = save_dir else {
             self.add_error(
                 Code::NothingKept,
                 &name,
@@ -89,18 +93,23 @@ impl Planner<'_> {
             );
             return;
         };
-        if !keep.is_absolute() || keep.starts_with(&self.resource.mount) {
+        if !save_dir.is_absolute() || save_dir.starts_with(&self.resource.mount) {
             self.add_error(
                 Code::NothingKept,
-                keep.display().to_string(),
+                save_dir.display().to_string(),
                 "not an absolute path outside the store",
                 "the store is overwritten, with everything in it",
             );
         }
-        let rescue = self.resource.rescue_mount();
+        let rescue_mount_point = self.resource.rescue_mount();
         // An interrupted run may have left the store mounted at the rescue mount point.
-        if facts.mount.elsewhere.contains(&rescue) {
-            self.add_step(Action::Unmount { target: rescue }, deadlines.unmount);
+        if facts.mount.elsewhere.contains(&rescue_mount_point) {
+            self.add_step(
+                Action::Unmount {
+                    target: rescue_mount_point,
+                },
+                deadlines.unmount,
+            );
         }
         if facts.mount.store.is_some() {
             self.check_store_has_no_other_users();
@@ -112,15 +121,15 @@ impl Planner<'_> {
             // active again.
             self.rollback_steps.clear();
         }
-        let from = self
+        let peers = self
             .other_replica_nodes()
             .into_iter()
             .map(str::to_owned)
             .collect();
-        self.add_step(Action::Disconnect { from }, deadlines.drbd);
+        self.add_step(Action::Disconnect { from: peers }, deadlines.drbd);
         self.add_step(
             Action::KeepAside {
-                into: keep.join(&name),
+                into: save_dir.join(&name),
                 accepted: accept.clone(),
             },
             deadlines.sync,

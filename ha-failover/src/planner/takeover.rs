@@ -51,14 +51,18 @@ impl Planner<'_> {
         let Some(drbd) = self.require_drbd_up() else {
             return;
         };
-        let resuming = self.has_interrupted_operation("takeover");
-        let disconnected_earlier = self.disconnected_by_earlier_takeover(drbd);
+        let resumes_takeover = self.has_interrupted_operation("takeover");
+        let disconnected_by_earlier_run = self.disconnected_by_earlier_takeover(drbd);
         if drbd.role == Role::Primary {
             self.check_primary_is_recorded_owner(drbd, &["takeover", "start", "handover"]);
-            if facts.ledger.owner.as_deref() == Some(&facts.node) && !resuming {
-                let mut others = self.other_replica_nodes().into_iter();
-                let attested = |n: &&str| takeover.attest.is_some() && drbd.connected_to(n);
-                if let Some(peer) = others.find(attested).filter(|_| drbd.freezes()) {
+            if facts.ledger.owner.as_deref() == Some(&facts.node) && !resumes_takeover {
+                let mut peers = self.other_replica_nodes().into_iter();
+                let is_attested_but_connected =
+                    |n: &&str| takeover.attest.is_some() && drbd.connected_to(n);
+                if let Some(peer) = peers
+                    .find(is_attested_but_connected)
+                    .filter(|_| drbd.freezes())
+                {
                     self.refuse_until_io_is_suspended(peer);
                     return;
                 }
@@ -72,13 +76,18 @@ impl Planner<'_> {
             }
         }
         let lost_peers = self.find_lost_peers(drbd, takeover);
-        let declared = takeover.declare_data_current.as_ref();
+        let data_current_declaration = takeover.declare_data_current.as_ref();
         if drbd.role != Role::Primary {
-            self.check_local_data(drbd, declared.is_some(), disconnected_earlier, &lost_peers);
+            self.check_local_data(
+                drbd,
+                data_current_declaration.is_some(),
+                disconnected_by_earlier_run,
+                &lost_peers,
+            );
         }
         self.require_fence_evidence(takeover, &lost_peers);
-        let attested = takeover.attest.is_some();
-        let mut promote = None;
+        let is_attested = takeover.attest.is_some();
+        let mut promote_action = None;
         let surviving_peers = drbd
             .copies()
             .filter(|(node, _)| !lost_peers.iter().any(|g| g == node));
@@ -86,58 +95,71 @@ impl Planner<'_> {
         // An interrupted takeover that promoted this node may have disconnected the peers, so this
         // run's rollback must reconnect them. If the interrupted run had already begun to reconnect
         // them, doing so again is harmless.
-        let promoted_earlier = resuming && drbd.role == Role::Primary && drbd.given_up();
-        let mut disconnect_step = (disconnected_earlier || promoted_earlier).then_some(0);
+        let promoted_by_earlier_run =
+            resumes_takeover && drbd.role == Role::Primary && drbd.given_up();
+        let mut disconnect_step_index =
+            (disconnected_by_earlier_run || promoted_by_earlier_run).then_some(0);
         if drbd.role != Role::Primary {
             // Lost peers are disconnected first, because the promotion would wait for a connection
             // that still looks established.
             let needs_disconnect = |node: &&String| {
                 let peer = drbd.peers.get(*node);
-                peer.is_some_and(|p| (attested || p.connected()) && !p.given_up())
+                peer.is_some_and(|p| (is_attested || p.connected()) && !p.given_up())
             };
-            let from: Vec<_> = lost_peers
+            let peers_to_disconnect: Vec<_> = lost_peers
                 .iter()
                 .filter(needs_disconnect)
                 .cloned()
                 .collect();
-            if !from.is_empty() {
-                disconnect_step = Some(self.steps.len());
-                self.add_downtime_step(Action::Disconnect { from }, self.resource.deadlines.drbd);
+            if !peers_to_disconnect.is_empty() {
+                disconnect_step_index = Some(self.steps.len());
+                self.add_downtime_step(
+                    Action::Disconnect {
+                        from: peers_to_disconnect,
+                    },
+                    self.resource.deadlines.drbd,
+                );
             }
             if takeover.promote_unfenced.is_none() {
                 self.check_fence_peer_can_answer(drbd);
             }
-            let off = lost_peers;
-            promote = Some(match (declared, &takeover.promote_unfenced) {
-                (Some(accepted), _) if !drbd.all_disks(Disk::UpToDate) => {
-                    Action::DeclareDataCurrent {
-                        accepted: accepted.clone(),
-                        off,
+            let powered_off_nodes = lost_peers;
+            promote_action = Some(
+                match (data_current_declaration, &takeover.promote_unfenced) {
+                    (Some(accepted), _) if !drbd.all_disks(Disk::UpToDate) => {
+                        Action::DeclareDataCurrent {
+                            accepted: accepted.clone(),
+                            off: powered_off_nodes,
+                        }
                     }
-                }
-                (_, Some(accepted)) => Action::PromoteUnfenced {
-                    accepted: accepted.clone(),
-                    off,
+                    (_, Some(accepted)) => Action::PromoteUnfenced {
+                        accepted: accepted.clone(),
+                        off: powered_off_nodes,
+                    },
+                    _ if drbd.lacks_quorum() => Action::PromoteWithoutQuorum {
+                        off: powered_off_nodes,
+                    },
+                    _ => Action::PromoteFenced {
+                        off: powered_off_nodes,
+                    },
                 },
-                _ if drbd.lacks_quorum() => Action::PromoteWithoutQuorum { off },
-                _ => Action::PromoteFenced { off },
-            });
+            );
         }
         // The rollback cannot revert `--declare-data-current` or a promotion without quorum: after
         // either, DRBD treats the other replicas as outdated.
         if matches!(
-            promote,
+            promote_action,
             Some(Action::DeclareDataCurrent { .. } | Action::PromoteWithoutQuorum { .. })
         ) {
             self.mark_irreversible(Irreversible::DeclaredCurrent);
         }
-        self.add_start_serving_steps(promote, true, false);
-        if let Some(from) = disconnect_step {
+        self.add_start_serving_steps(promote_action, true, false);
+        if let Some(from_step) = disconnect_step_index {
             // The rollback reconnects last: a returning peer must not connect to a Primary that is
             // about to step down.
-            self.append_to_rollback(from, Action::Connect, self.resource.deadlines.drbd);
+            self.append_to_rollback(from_step, Action::Connect, self.resource.deadlines.drbd);
         }
-        if drbd.given_up() || disconnect_step.is_some() {
+        if drbd.given_up() || disconnect_step_index.is_some() {
             self.add_followup_step(Action::Connect, self.resource.deadlines.drbd);
         }
         // The failed node's last writes may have reached only some of the surviving disks. This
@@ -152,7 +174,7 @@ impl Planner<'_> {
 
     /// Plans the rest of a takeover that an arbiter has granted. The agent has already made this
     /// node Primary, so only the store and the containers remain to be started.
-    fn plan_takeover_granted_by_arbiter(&mut self, requested: bool) {
+    fn plan_takeover_granted_by_arbiter(&mut self, takeover_was_requested: bool) {
         self.check_service_can_start_for_takeover();
         let Some(drbd) = self.require_drbd_up() else {
             return;
@@ -167,7 +189,7 @@ impl Planner<'_> {
             );
             return;
         }
-        self.add_start_serving_steps(None, true, requested);
+        self.add_start_serving_steps(None, true, takeover_was_requested);
     }
 
     /// Plans a takeover under the quorum engine. DRBD promotes only a node that has quorum, so the
@@ -191,13 +213,16 @@ impl Planner<'_> {
             let remedy = "options { quorum majority; } in drbd.conf";
             self.add_error(Code::QuorumOff, &name, evidence, remedy);
         } else if drbd.lacks_quorum() {
-            let apart = drbd.peers.iter().filter(|(_, p)| !p.connected());
-            let apart: Vec<_> = apart.map(|(name, _)| name).collect();
+            let disconnected_nodes = drbd.peers.iter().filter(|(_, p)| !p.connected());
+            let disconnected_nodes: Vec<_> = disconnected_nodes.map(|(name, _)| name).collect();
             self.add_error(
                 Code::NoQuorum,
                 &name,
-                format!("this node has no quorum without {}", listed(&apart)),
-                format!("restore {} or the links", listed(&apart)),
+                format!(
+                    "this node has no quorum without {}",
+                    listed(&disconnected_nodes)
+                ),
+                format!("restore {} or the links", listed(&disconnected_nodes)),
             );
         }
         // The promotion is repeated even if an interrupted run left this node Primary, because it
@@ -219,12 +244,12 @@ impl Planner<'_> {
     /// case does not count on an active node whose fencing policy never suspends writes, because
     /// its writes continue by themselves.
     fn writes_wait_for_lost_peer(&self, drbd: &Drbd, takeover: &Takeover) -> bool {
-        let mut others = self.other_replica_nodes().into_iter();
-        let has_unnoticed_loss = others.any(|n| drbd.connected_to(n) && takeover.knows_off(n));
+        let mut peers = self.other_replica_nodes().into_iter();
+        let has_unnoticed_peer_loss = peers.any(|n| drbd.connected_to(n) && takeover.knows_off(n));
         let is_owner = self.facts.ledger.owner.as_deref() == Some(&self.facts.node);
         let is_active = is_owner && !self.has_interrupted_operation("takeover");
         (drbd.suspended_for_fencing && !drbd.connected())
-            || (has_unnoticed_loss && (drbd.freezes() || !is_active))
+            || (has_unnoticed_peer_loss && (drbd.freezes() || !is_active))
     }
 
     /// Plans the resumption of I/O on a Primary that has lost a peer. The kernel suspends its
@@ -238,14 +263,14 @@ impl Planner<'_> {
             super::REQUESTS_EXCUSING_UNRECORDED_PRIMARY.as_slice(),
         );
         let lost_peers = self.find_lost_peers(drbd, takeover);
-        let peer = listed(&lost_peers);
+        let lost_peer_names = listed(&lost_peers);
         self.require_fence_evidence(takeover, &lost_peers);
         if !drbd.all_disks(Disk::UpToDate) {
             self.add_error(
                 Code::DiskNotUpToDate,
                 &name,
                 format!("the disk of {node} is not UpToDate: the suspended writes would fail"),
-                format!("bring {peer} back; its disk has the data"),
+                format!("bring {lost_peer_names} back; its disk has the data"),
             );
         }
         if drbd.suspended.is_some() && !drbd.waits_for_fencing_alone() {
@@ -253,32 +278,37 @@ impl Planner<'_> {
                 Code::IoSuspended,
                 &name,
                 format!(
-                    "its I/O is suspended for a reason besides the failure of {peer} ({})",
+                    "its I/O is suspended for a reason besides the failure of {lost_peer_names} ({})",
                     drbd.suspended.as_deref().unwrap_or_default()
                 ),
                 "resolve the other reason first",
             );
         }
         let is_lost = |name: &str| lost_peers.iter().any(|g| g == name);
-        let surviving_peers = drbd.copies().filter(|(name, _)| !is_lost(name)).count();
-        let alone = if surviving_peers == 0 {
+        let surviving_peer_count = drbd.copies().filter(|(name, _)| !is_lost(name)).count();
+        let remaining_disks_text = if surviving_peer_count == 0 {
             "this node's disk alone".to_owned()
         } else {
-            format!("{} disks", surviving_peers + 1)
+            format!("{} disks", surviving_peer_count + 1)
         };
         self.add_warning(
             Code::WeakPromise,
             &name,
-            format!("from then on every write is acknowledged on {alone}, until {peer} is back and has resynced"),
+            format!("from then on every write is acknowledged on {remaining_disks_text}, until {lost_peer_names} is back and has resynced"),
             format!("`failover wait-sync {name}` waits for that"),
         );
         let deadline = self.resource.deadlines.drbd;
-        let unnoticed = lost_peers.iter().filter(|n| drbd.connected_to(n));
-        let from: Vec<_> = unnoticed.cloned().collect();
-        let disconnects = !from.is_empty();
-        if disconnects {
+        let lost_but_connected_peers = lost_peers.iter().filter(|n| drbd.connected_to(n));
+        let peers_to_disconnect: Vec<_> = lost_but_connected_peers.cloned().collect();
+        let must_disconnect = !peers_to_disconnect.is_empty();
+        if must_disconnect {
             self.append_to_rollback(self.steps.len(), Action::Connect, deadline);
-            self.add_downtime_step(Action::Disconnect { from }, deadline);
+            self.add_downtime_step(
+                Action::Disconnect {
+                    from: peers_to_disconnect,
+                },
+                deadline,
+            );
         }
         self.mark_irreversible(Irreversible::Writes);
         self.add_downtime_step(Action::ResumeIo { off: lost_peers }, deadline);
@@ -297,7 +327,7 @@ impl Planner<'_> {
             self.check_service_can_start_for_takeover();
             self.add_start_serving_steps(None, true, false);
         }
-        if disconnects || self.disconnected_by_earlier_takeover(drbd) {
+        if must_disconnect || self.disconnected_by_earlier_takeover(drbd) {
             self.add_followup_step(Action::Connect, self.resource.deadlines.drbd);
         }
     }
@@ -306,12 +336,13 @@ impl Planner<'_> {
     /// has disconnected it, in this boot.
     fn disconnected_by_earlier_takeover(&self, drbd: &Drbd) -> bool {
         let facts = self.facts;
-        let open = facts
+        let interrupted_takeover = facts
             .open
             .as_ref()
             .filter(|_| self.has_interrupted_operation("takeover"));
         drbd.given_up()
-            && open.is_some_and(|open| open.before.disconnected && open.boot_id == facts.boot_id)
+            && interrupted_takeover
+                .is_some_and(|run| run.before.disconnected && run.boot_id == facts.boot_id)
     }
 
     /// Checks that the store and the containers can start here. A problem of a single container is
@@ -352,13 +383,13 @@ impl Planner<'_> {
     /// No writes are suspended yet, so there are none to resume.
     fn refuse_until_io_is_suspended(&mut self, peer: &str) {
         let name = self.resource_name();
-        let within = self.dead_peer_detection_time_text();
+        let detection_time_text = self.dead_peer_detection_time_text();
         self.add_error(
             Code::PeerConnected,
             &name,
             format!("this node is active, and DRBD still shows {peer} as connected"),
             format!(
-                "DRBD notices{within} that {peer} is off, and suspends I/O; run this \
+                "DRBD notices{detection_time_text} that {peer} is off, and suspends I/O; run this \
              again then"
             ),
         );
@@ -367,9 +398,9 @@ impl Planner<'_> {
     /// Returns " within N s", the time that DRBD needs to notice a dead peer, for use in a message.
     /// The text is empty if that time is unknown.
     fn dead_peer_detection_time_text(&self) -> String {
-        let in_effect = self.facts.drbd.as_ref().and_then(|d| d.notices_within);
-        let notices = in_effect.or(self.facts.conf.notices_within);
-        notices.map_or_else(String::new, |time| {
+        let detection_time_in_kernel = self.facts.drbd.as_ref().and_then(|d| d.notices_within);
+        let detection_time = detection_time_in_kernel.or(self.facts.conf.notices_within);
+        detection_time.map_or_else(String::new, |time| {
             format!(" within {} s", time.as_secs_f64().ceil())
         })
     }
@@ -380,11 +411,11 @@ impl Planner<'_> {
     /// A live, connected peer refuses the takeover if it is Primary, or if no peer is lost at all.
     fn find_lost_peers(&mut self, drbd: &Drbd, takeover: &Takeover) -> Vec<String> {
         let name = self.resource_name();
-        let mut lost = Vec::new();
-        let mut alive = Vec::new();
+        let mut lost_peers = Vec::new();
+        let mut live_peers = Vec::new();
         for node in self.other_replica_nodes() {
             if !drbd.connected_to(node) {
-                lost.push(node.to_owned());
+                lost_peers.push(node.to_owned());
             } else if takeover.were_apart.contains(node) {
                 self.add_error(
                     Code::LinkCameBack,
@@ -396,30 +427,31 @@ impl Planner<'_> {
                         self.facts.node
                     ),
                 );
-                lost.push(node.to_owned());
+                lost_peers.push(node.to_owned());
             } else if takeover.knows_off(node) {
-                lost.push(node.to_owned());
+                lost_peers.push(node.to_owned());
             } else {
-                alive.push(node);
+                live_peers.push(node);
             }
         }
-        let within = self.dead_peer_detection_time_text();
-        let role = |node: &str| drbd.peers.get(node).map_or(Role::Unknown, |p| p.role);
-        let live_primary = alive.iter().find(|n| role(n) == Role::Primary);
+        let detection_time_text = self.dead_peer_detection_time_text();
+        let role_of = |node: &str| drbd.peers.get(node).map_or(Role::Unknown, |p| p.role);
+        let live_primary = live_peers.iter().find(|n| role_of(n) == Role::Primary);
         // If all peers are alive and connected, there is no failed node to take over from, and the
         // request is refused. The exception is a node that became Primary before its peers
         // returned.
-        let nobody_lost = lost.is_empty() && drbd.role != Role::Primary;
-        let blocking_peer = live_primary.or_else(|| alive.first().filter(|_| nobody_lost));
+        let has_nothing_to_take_over = lost_peers.is_empty() && drbd.role != Role::Primary;
+        let blocking_peer =
+            live_primary.or_else(|| live_peers.first().filter(|_| has_nothing_to_take_over));
         let Some(peer) = blocking_peer else {
-            return lost;
+            return lost_peers;
         };
         self.add_error(
             Code::PeerConnected,
             &name,
-            format!("DRBD still shows {peer} as connected and {}", role(peer)),
+            format!("DRBD still shows {peer} as connected and {}", role_of(peer)),
             format!(
-                "if it just lost power, DRBD notices{within}; try again then. If it runs, \
+                "if it just lost power, DRBD notices{detection_time_text}; try again then. If it runs, \
             `failover switch {name} --to {}` moves the service here",
                 self.facts.node
             ),
@@ -432,7 +464,7 @@ impl Planner<'_> {
                 "two active nodes would cause a split brain",
             );
         }
-        lost
+        lost_peers
     }
 
     /// Makes the plan require evidence that each lost peer is off, from the operator's attestation
@@ -440,20 +472,20 @@ impl Planner<'_> {
     fn require_fence_evidence(&mut self, takeover: &Takeover, lost_peers: &[String]) {
         let name = self.resource_name();
         for node in lost_peers {
-            if let Some(text) = &takeover.attest {
+            if let Some(attestation) = &takeover.attest {
                 self.add_warning(
                     Code::AttestedOnly,
                     node,
-                    format!("only attested to be off: {text}"),
+                    format!("only attested to be off: {attestation}"),
                     "a wrong attestation causes a split brain and data loss; prefer fencing",
                 );
-                self.require_proof_node_is_off(node, format!("attested {text}"));
+                self.require_proof_node_is_off(node, format!("attested {attestation}"));
                 continue;
             }
-            let from =
+            let evidence_source =
                 match (&takeover.fencer, self.resource.fence.off_command(node)) {
-                    (Some(own), _) => own.replace("{node}", node),
-                    (None, Some(off)) => format!("`{off}`"),
+                    (Some(custom_fencer), _) => custom_fencer.replace("{node}", node),
+                    (None, Some(off_command)) => format!("`{off_command}`"),
                     (None, None) => {
                         self.add_error(
                         Code::NoFenceMethod,
@@ -485,80 +517,83 @@ impl Planner<'_> {
             if takeover.power.get(node) != Some(&Power::Off) {
                 self.mark_irreversible(Irreversible::PeerOff { node: node.clone() });
             }
-            self.require_proof_node_is_off(node, format!("{from}, then read back"));
+            self.require_proof_node_is_off(node, format!("{evidence_source}, then read back"));
         }
     }
 
-    fn require_proof_node_is_off(&mut self, node: &str, from: String) {
+    fn require_proof_node_is_off(&mut self, node: &str, evidence_source: String) {
         self.fence_evidence_needs.push(EvidenceNeed {
             node: node.to_owned(),
-            from,
+            from: evidence_source,
             bystander: false,
         });
     }
 
-    /// Checks whether the local data may be served without asking the peer. With `declared`, the
-    /// operator has accepted a loss of data, and the errors become warnings.
+    /// Checks whether the local data may be served without asking the peer. With
+    /// `is_declared_current`, the operator has accepted a loss of data, and the errors become
+    /// warnings.
     fn check_local_data(
         &mut self,
         drbd: &Drbd,
-        declared: bool,
-        disconnected_earlier: bool,
+        is_declared_current: bool,
+        disconnected_by_earlier_run: bool,
         lost_peers: &[String],
     ) {
         let node = &self.facts.node;
         let name = self.resource_name();
-        let peer = if lost_peers.is_empty() {
+        let peer_names = if lost_peers.is_empty() {
             self.peer_names_text()
         } else {
             listed(lost_peers)
         };
         let facts = self.facts;
-        let accept = format!(
-            "`failover takeover {name} --declare-data-current \"who: I accept losing what {peer} acknowledged since\"`"
+        let declare_current_command = format!(
+            "`failover takeover {name} --declare-data-current \"who: I accept losing what {peer_names} acknowledged since\"`"
         );
-        let findings_before = self.findings.len();
+        let first_new_finding = self.findings.len();
         // A replica that is ahead of its peer need not be UpToDate yet: after a boot, DRBD gives
         // its disk that state only once the peer is fenced.
         if !drbd.all_disks(Disk::UpToDate) && !facts.replica().is_ahead() {
-            let states: Vec<_> = drbd
+            let disk_states: Vec<_> = drbd
                 .volumes
                 .iter()
                 .map(|(n, v)| format!("volume {n} {}", v.disk))
                 .collect();
-            let disks = || drbd.volumes.values().map(|v| v.disk);
-            let replicas_left = drbd
+            let local_disks = || drbd.volumes.values().map(|v| v.disk);
+            let has_surviving_peer = drbd
                 .copies()
                 .any(|(name, p)| p.connected() && !lost_peers.iter().any(|g| g == name));
-            let elsewhere = "use a node with an UpToDate replica";
-            let (detail, remedy) = if disks().any(Disk::is_lost) {
+            let use_other_node_remedy = "use a node with an UpToDate replica";
+            let (detail, remedy) = if local_disks().any(Disk::is_lost) {
                 (
                     "; it is not attached",
                     format!(
-                        "{elsewhere}; or run `failover up {name}`, which attaches it or says why it cannot"
+                        "{use_other_node_remedy}; or run `failover up {name}`, which attaches it or says why it cannot"
                     ),
                 )
-            } else if disks().all(|disk| disk >= Disk::Consistent) && replicas_left {
+            } else if local_disks().all(|disk| disk >= Disk::Consistent) && has_surviving_peer {
                 (
                     "",
                     format!(
-                        "wait until the other nodes have noticed the loss of {peer}, and run the command again; if the state stays: {accept}"
+                        "wait until the other nodes have noticed the loss of {peer_names}, and run the command again; if the state stays: {declare_current_command}"
                     ),
                 )
             } else {
-                let mixed = disks().any(|disk| disk < Disk::Outdated);
+                let has_inconsistent_disk = local_disks().any(|disk| disk < Disk::Outdated);
                 (
-                    if mixed {
+                    if has_inconsistent_disk {
                         "; it mixes old and new blocks and was never a consistent state"
                     } else {
                         ""
                     },
-                    format!("{elsewhere}; the only alternative here is dangerous: {accept}"),
+                    format!(
+                        "{use_other_node_remedy}; the only alternative here is dangerous: {declare_current_command}"
+                    ),
                 )
             };
             let evidence = format!(
                 "the disk of {node} is not UpToDate: {}{detail}",
-                states.join(", ")
+                disk_states.join(", ")
             );
             self.add_error(Code::DiskNotUpToDate, &name, evidence, remedy);
         }
@@ -566,8 +601,8 @@ impl Planner<'_> {
             self.add_warning(
                 Code::OutOfSync,
                 &name,
-                format!("{} differed from the replica on {peer} in an online verify", human::kib(kib)),
-                format!("{peer} is not resynced while this replica may be damaged; see `failover status {name}` afterwards"),
+                format!("{} differed from the replica on {peer_names} in an online verify", human::kib(kib)),
+                format!("{peer_names} is not resynced while this replica may be damaged; see `failover status {name}` afterwards"),
             );
         }
         // A reported split brain refuses the takeover. So does a StandAlone connection, which
@@ -575,16 +610,16 @@ impl Planner<'_> {
         // or by refusing a resync from its possibly damaged replica.
         if facts.replica().standing == Standing::Diverged {
             self.report_split_brain();
-        } else if drbd.given_up() && !disconnected_earlier && facts.damaged.is_none() {
+        } else if drbd.given_up() && !disconnected_by_earlier_run && facts.damaged.is_none() {
             self.add_error(
                 Code::SplitBrainSuspected,
                 &name,
                 format!(
-                    "the connection to {peer} is not configured (StandAlone): it was \
+                    "the connection to {peer_names} is not configured (StandAlone): it was \
                  disconnected manually, or DRBD dropped it because the data diverged"
                 ),
                 advice!(
-                    "if it was only disconnected, run {} first, then retry; otherwise compare both nodes; to override: {accept}",
+                    "if it was only disconnected, run {} first, then retry; otherwise compare both nodes; to override: {declare_current_command}",
                     self.remedy_on_this_node(Run::Up)
                 ),
             );
@@ -592,12 +627,12 @@ impl Planner<'_> {
         // Without an attached disk, DRBD shows nothing about how current the data is. The check is
         // then skipped, unless a record already marks the replica as outdated.
         if drbd.attached() || facts.outdated.is_some() {
-            self.check_data_is_current(drbd, &peer, &accept);
+            self.check_data_is_current(drbd, &peer_names, &declare_current_command);
         }
-        if declared {
+        if is_declared_current {
             // The operator has accepted the risk, so the errors about the local data become
             // warnings. The operation journal keeps the operator's statement.
-            for finding in &mut self.findings[findings_before..] {
+            for finding in &mut self.findings[first_new_finding..] {
                 finding.severity = crate::base::finding::Severity::Warning;
                 finding.replace_remedy("accepted by the operator");
             }
@@ -606,11 +641,11 @@ impl Planner<'_> {
 
     /// Refuses the request if `peer` has continued without this node, or may have: a record says
     /// so, the agent's record is unread, or the last resync is unconfirmed. Returns whether it
-    /// refused. `otherwise` is the remedy for the case that the peer's disk is lost.
+    /// refused. `fallback_remedy` is the remedy for the case that the peer's disk is lost.
     pub(super) fn refuse_if_peer_may_have_continued(
         &mut self,
         peer: &str,
-        otherwise: &str,
+        fallback_remedy: &str,
     ) -> bool {
         let evidence = match self.facts.replica().standing {
             Standing::Behind(Behind::Recorded(record)) => format!(
@@ -627,21 +662,21 @@ impl Planner<'_> {
             _ => return false,
         };
         let remedy =
-            format!("connect to {peer} if its disk can still be read; otherwise {otherwise}");
+            format!("connect to {peer} if its disk can still be read; otherwise {fallback_remedy}");
         self.add_error(Code::DataMayBeStale, self.resource_name(), evidence, remedy);
         true
     }
 
     /// Checks whether the local data is known to contain everything that the peer acknowledged.
-    fn check_data_is_current(&mut self, drbd: &Drbd, peer: &str, accept: &str) {
+    fn check_data_is_current(&mut self, drbd: &Drbd, peer: &str, declare_current_command: &str) {
         let node = &self.facts.node;
         let name = self.resource_name();
         let facts = self.facts;
-        if self.refuse_if_peer_may_have_continued(peer, accept) {
+        if self.refuse_if_peer_may_have_continued(peer, declare_current_command) {
             return;
         }
         let replica = facts.replica();
-        let when = match (replica.proof, &facts.ledger.current) {
+        let last_current_text = match (replica.proof, &facts.ledger.current) {
             (Some(Proof::Connected), _) => "DRBD shows now that it is current".to_owned(),
             (Some(Proof::Resynced(at)), _) => format!("its resync ended at {at}"),
             (Some(Proof::Seen(at)), _) => format!("it was last seen to be current at {at}"),
@@ -660,7 +695,7 @@ impl Planner<'_> {
                 Code::DataSeenCurrent,
                 &name,
                 format!(
-                    "the replica on {node}: {when}; fencing resource-and-stonith has \
+                    "the replica on {node}: {last_current_text}; fencing resource-and-stonith has \
                  suspended I/O on {peer} since the link was lost"
                 ),
                 format!(
@@ -672,31 +707,31 @@ impl Planner<'_> {
                 Code::FreshnessNotProved,
                 &name,
                 format!(
-                    "the replica on {node}: {when}; {peer} may have acknowledged writes after \
+                    "the replica on {node}: {last_current_text}; {peer} may have acknowledged writes after \
                  the link was lost, which it lacks (fencing is {})",
                     drbd.fencing.as_deref().unwrap_or("not known")
                 ),
                 format!(
-                    "restore {peer} if possible; otherwise {accept}. To prevent this, set \
+                    "restore {peer} if possible; otherwise {declare_current_command}. To prevent this, set \
                  `fencing resource-and-stonith` in drbd.conf, which suspends I/O while the nodes \
                  are disconnected"
                 ),
             ),
-            // A replica that was current in this boot gets here only with a stale disk or a split
-            // brain. `check_local_data` has already reported both, so no finding is added.
+            // A replica that was current in this boot reaches this arm only with a stale disk or a
+            // split brain. `check_local_data` has already reported both, so no finding is added.
             _ if replica.proof.is_some() => {}
             _ => self.add_error(
                 Code::DataMayBeStale,
                 &name,
                 format!(
-                    "nothing shows that the replica was current when the link was lost: {when}"
+                    "nothing shows that the replica was current when the link was lost: {last_current_text}"
                 ),
-                format!("connect to the peer if its disk can still be read; otherwise {accept}"),
+                format!("connect to the peer if its disk can still be read; otherwise {declare_current_command}"),
             ),
         }
     }
 
-    /// States why a replica that is ahead may serve without asking `peer`.
+    /// Adds a warning that states why a replica that is ahead may serve without asking `peer`.
     pub(super) fn warn_replica_is_ahead(&mut self, peer: &str, epoch: u64) {
         self.add_warning(
             Code::DataSeenCurrent,

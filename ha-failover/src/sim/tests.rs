@@ -1583,7 +1583,7 @@ fn expired_fence_evidence_is_refused() {
     cluster.borrow_mut().power_off("node1");
     let facts = SimWorld::new(&cluster, "node2").facts().unwrap();
     let obtained = || FenceEvidence::obtain(&mut SimFencer::new(&cluster), "node1").unwrap();
-    let old = obtained().aged(FenceEvidence::VALID);
+    let old = obtained().older_by(FenceEvidence::VALID);
     let plan = plan(&facts, &resource(), &takeover()).unwrap();
     let plan = plan.with_evidence([old]).unwrap_err();
     let runnable = plan.with_evidence([obtained()]).unwrap();

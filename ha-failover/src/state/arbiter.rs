@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 
 use crate::placement::Resource;
 
-/// The file name of [`noted`].
-pub(crate) const NOTED: &str = "arbiter.json";
+/// The name of the file with this node's copy of the arbiter's record. [`noted`] returns its path.
+pub(crate) const ARBITER_RECORD_FILE: &str = "arbiter.json";
 
 /// Returns the path of this node's copy of the arbiter's record. Intended for `failover-agent`.
 #[doc(hidden)]
 #[must_use]
 pub fn noted(state_dir: &Path, resource: &str) -> PathBuf {
-    state_dir.join(resource).join(NOTED)
+    state_dir.join(resource).join(ARBITER_RECORD_FILE)
 }
 
 /// Returns the path of the file that puts a resource in manual mode. Intended for `failover-agent`.
@@ -21,8 +21,9 @@ pub fn by_hand(state_dir: &Path, resource: &str) -> PathBuf {
     state_dir.join(resource).join("by-hand")
 }
 
-/// Computes [`Facts::record_unseen`](crate::Facts::record_unseen).
-pub(crate) fn record_unseen(state_dir: &Path, resource: &Resource) -> bool {
+/// Whether the resource has an arbiter's record, but this node has no copy of it and is not in
+/// manual mode. This is the value of [`Facts::record_unseen`](crate::Facts::record_unseen).
+pub(crate) fn is_arbiter_record_unread(state_dir: &Path, resource: &Resource) -> bool {
     let name = &resource.name;
     resource.has_record() && !noted(state_dir, name).exists() && !by_hand(state_dir, name).exists()
 }

@@ -1,7 +1,8 @@
 //! The results of scheduled backup jobs. They are kept in the store, so they follow the active node.
 //!
-//! A backup program reports each run, and what it has found on the target, through a [`Recorder`]. `status` warns of
-//! jobs that have failed or are overdue, and of containers without a current backup. No plan depends on them. Deleting a job's file ends its monitoring.
+//! A backup program reports each run, and what it has found on the target, through a [`Recorder`].
+//! `status` warns of jobs that have failed or are overdue, and of containers without a current
+//! backup. No plan depends on these results. Deleting a job's file ends its monitoring.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -30,23 +31,23 @@ use crate::base::files::{make_dirs, read_json, write_json};
 use crate::base::human;
 use crate::base::remedy::{Advice, Subcommand as Run, advice};
 
-const DIR: &str = "backups";
-const SEND: &str = "send";
-/// Each job, and the hours without a success after which it is overdue, unless its settings differ. That is long enough
-/// for hourly timers that were changed to daily ones.
-const JOBS: [(&str, u64); 4] = [
+const BACKUP_RECORDS_DIR: &str = "backups";
+const SEND_JOB: &str = "send";
+/// Each kind of job, with the default number of hours without a success after which it is overdue.
+/// The defaults are long enough even if an hourly timer was changed to a daily one.
+const DEFAULT_MAX_AGE_HOURS_BY_JOB: [(&str, u64); 4] = [
     ("snapshot", 26),
-    (SEND, 26),
+    (SEND_JOB, 26),
     ("prune", 3 * 24),
     ("restore-test", 9 * 24),
 ];
-const ENABLED_TIMERS: &str = "/etc/systemd/system/timers.target.wants";
-const KILLED: &str = "the process was killed";
+const ENABLED_TIMERS_DIR: &str = "/etc/systemd/system/timers.target.wants";
+const KILLED_FAILURE_TEXT: &str = "the process was killed";
 
 /// The default time without a success after which a job is overdue.
 #[must_use]
 pub fn default_max_age(kind: &str) -> Duration {
-    let hours = JOBS
+    let hours = DEFAULT_MAX_AGE_HOURS_BY_JOB
         .iter()
         .find(|(it, _)| *it == kind)
         .map_or(0, |(_, hours)| *hours);
@@ -77,9 +78,14 @@ pub struct BackupJob {
 }
 
 impl BackupJob {
-    /// The problem and its remedy. The text stays the same while the problem does, so that it is
-    /// notified only once.
-    pub(crate) fn warning(&self, resource: &str, mount: &Path, node: &str) -> Option<Advice> {
+    /// Describes the job's problem and its remedy, if the job has failed or is overdue. The text
+    /// stays the same while the problem does, so that it is notified only once.
+    pub(crate) fn status_warning(
+        &self,
+        resource: &str,
+        mount: &Path,
+        node: &str,
+    ) -> Option<Advice> {
         let (settings, kind) = (shown(&self.settings), shown(&self.kind));
         let problem = match (&self.failure, self.overdue) {
             (Some(_), _) => format!("has failed; `failover status {resource}` shows why"),
@@ -89,25 +95,29 @@ impl BackupJob {
             ),
             (None, false) => return None,
         };
-        let run = |kind: &str| Run::BackupRun.of(kind).with(&settings.to_string()).on(node);
-        let (retry, record) = (
-            run(&kind.to_string()),
-            shown(&path(mount, &self.settings, &self.kind)).to_string(),
+        let job_command = |kind: &str| Run::BackupRun.of(kind).with(&settings.to_string()).on(node);
+        let (retry_command, record_path) = (
+            job_command(&kind.to_string()),
+            shown(&job_record_path(mount, &self.settings, &self.kind)).to_string(),
         );
-        // Each job needs something that the earlier ones have left.
-        let needed = match self.kind.as_str() {
+        // `send` needs a snapshot, and the other jobs need a backup on the target, so the remedy
+        // names the jobs that may have to run first.
+        let prerequisite_note = match self.kind.as_str() {
             "snapshot" => Advice::default(),
-            SEND => advice!(", after {} if there is no snapshot", run("snapshot")),
+            SEND_JOB => advice!(
+                ", after {} if there is no snapshot",
+                job_command("snapshot")
+            ),
             _ => advice!(
                 ", after {} and {} if the target is empty",
-                run("snapshot"),
-                run(SEND)
+                job_command("snapshot"),
+                job_command(SEND_JOB)
             ),
         };
         Some(advice!(
-            "backup job {kind} of {settings} {problem}. {} on the active node retries it{}; if it was given up, delete {record}",
-            retry,
-            needed
+            "backup job {kind} of {settings} {problem}. {} on the active node retries it{}; if it was given up, delete {record_path}",
+            retry_command,
+            prerequisite_note
         ))
     }
 }
@@ -117,7 +127,7 @@ impl fmt::Display for BackupJob {
         let (settings, kind) = (shown(&self.settings), shown(&self.kind));
         write!(f, "backup job {kind} of {settings}: ")?;
         match self.last_success {
-            Some(at) => write!(f, "last success {} ago", human::seconds(age(at)))?,
+            Some(at) => write!(f, "last success {} ago", human::seconds(age_in_seconds(at)))?,
             None => write!(f, "no success yet")?,
         }
         match &self.failure {
@@ -128,19 +138,20 @@ impl fmt::Display for BackupJob {
     }
 }
 
-/// How a run ended.
+/// How a run of a backup job ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// It succeeded.
+    /// The run succeeded.
     Complete,
-    /// It succeeded, but left something out.
+    /// The run succeeded, but left some data out.
     Incomplete,
-    /// It failed for this reason, which must contain no secrets.
+    /// The run failed for this reason, which must contain no secrets.
     Failed(String),
 }
 
-/// Records the runs of one job. It keeps no file open, so it does not hold up an unmount.
+/// Records the runs of one backup job. A recorder keeps no file open, so it does not delay an
+/// unmount.
 ///
 /// It records nothing where no store is mounted, and on a file system that is not a store.
 #[derive(Clone, Debug)]
@@ -151,26 +162,27 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Refers to a job of the store at `mount`, which is overdue without a success in `max_age`.
-    /// `kind` must not contain a dot, and neither name a slash.
+    /// Creates a recorder for a job of the store at `mount`. The job is overdue without a success
+    /// in `max_age`. `kind` must not contain a dot, and neither `kind` nor `settings` may contain a
+    /// slash.
     #[must_use]
     pub fn new(mount: &Path, settings: &str, kind: &str, max_age: Duration) -> Self {
         Recorder {
             store_dir: mount.join(STORE_DIR),
-            path: path(mount, settings, kind),
+            path: job_record_path(mount, settings, kind),
             max_age,
         }
     }
 
-    /// Records that this process runs the job. If it dies, the run counts as failed.
+    /// Records that this process runs the job. If the process dies, the run counts as failed.
     ///
     /// # Errors
     ///
     /// `State` if the store cannot be written.
     pub fn started(&self) -> Result<()> {
-        self.update(|record| {
+        self.update_record(|record| {
             if record.running.as_ref().is_some_and(Process::was_killed) {
-                record.failure = Some(KILLED.into());
+                record.failure = Some(KILLED_FAILURE_TEXT.into());
             }
             if record.failure.is_none() {
                 record.node = hostname();
@@ -188,25 +200,25 @@ impl Recorder {
     ///
     /// `State` if the store cannot be written.
     pub fn finished(&self, outcome: &Outcome) -> Result<()> {
-        self.update(|record| {
+        self.update_record(|record| {
             (record.node, record.running) = (hostname(), None);
             record.incomplete = *outcome == Outcome::Incomplete;
             match outcome {
                 Outcome::Failed(why) => record.failure = Some(bounded_read::excerpt(why).into()),
-                _ => (record.failure, record.last_success) = (None, Some(now())),
+                _ => (record.failure, record.last_success) = (None, Some(now_unix_seconds())),
             }
         })
     }
 
-    /// Records what the target of these settings holds now. It is part of the record of their `send`, and is dropped
-    /// unless that has run.
+    /// Records what the backup target of `settings` holds now. The inventory is stored in the
+    /// record of the `send` job, and is discarded if that job has never run.
     ///
     /// # Errors
     ///
     /// `State` if the store cannot be written.
     pub fn found(mount: &Path, settings: &str, inventory: Inventory) -> Result<()> {
-        let recorder = Recorder::new(mount, settings, SEND, Duration::ZERO);
-        let _lock = recorder.lock();
+        let recorder = Recorder::new(mount, settings, SEND_JOB, Duration::ZERO);
+        let _lock = recorder.lock_records_dir();
         let Some(mut record) = read_json::<Record>(&recorder.path)? else {
             return Ok(());
         };
@@ -217,8 +229,9 @@ impl Recorder {
         write_json(&recorder.path, &record)
     }
 
-    /// Keeps two processes from undoing each other's change of a record.
-    fn lock(&self) -> Option<Flock<fs::File>> {
+    /// Locks the directory of the job records, so that two processes cannot overwrite each other's
+    /// change of a record.
+    fn lock_records_dir(&self) -> Option<Flock<fs::File>> {
         Flock::lock(
             fs::File::open(self.path.parent()?).ok()?,
             FlockArg::LockExclusive,
@@ -242,24 +255,24 @@ impl Recorder {
         }
     }
 
-    fn update(&self, change: impl FnOnce(&mut Record)) -> Result<()> {
+    fn update_record(&self, change: impl FnOnce(&mut Record)) -> Result<()> {
         if !self.store_dir.is_dir() {
             return Ok(());
         }
-        let _lock = self.lock();
-        let earlier = read_json(&self.path).ok().flatten();
-        let mut record = earlier.unwrap_or_else(|| Record {
-            first_run: now(),
+        let _lock = self.lock_records_dir();
+        let existing_record = read_json(&self.path).ok().flatten();
+        let mut record = existing_record.unwrap_or_else(|| Record {
+            first_run: now_unix_seconds(),
             ..Record::default()
         });
         record.max_age_s = self.max_age.as_secs();
         change(&mut record);
-        make_dirs(&self.store_dir.join(DIR))?;
+        make_dirs(&self.store_dir.join(BACKUP_RECORDS_DIR))?;
         write_json(&self.path, &record)
     }
 }
 
-/// The stored form, in `SETTINGS.KIND.json`.
+/// The stored state of one backup job, in the file `SETTINGS.KIND.json`.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Record {
     node: String,
@@ -273,6 +286,7 @@ struct Record {
     target: Option<Inventory>,
 }
 
+/// The process that is running a backup job.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Process {
     boot_id: String,
@@ -280,47 +294,55 @@ struct Process {
 }
 
 impl Process {
-    /// A run that a failover or reboot has interrupted is not a failure: the next one is due soon.
+    /// Whether the job's process has died in this boot. A run that a failover or reboot has
+    /// interrupted does not count as failed, because the next run is due soon.
     fn was_killed(&self) -> bool {
         !Path::new("/proc").join(self.pid.to_string()).exists()
             && node_ops::host::boot_id().is_ok_and(|id| id == self.boot_id)
     }
 }
 
-/// The jobs that have run in the store at `mount`. Blocks while its I/O is suspended.
-pub(crate) fn jobs(mount: &Path) -> Vec<BackupJob> {
-    let files = fs::read_dir(mount.join(STORE_DIR).join(DIR));
+/// Returns the jobs that have run in the store at `mount`. Blocks while the store's I/O is
+/// suspended.
+pub(crate) fn recorded_jobs(mount: &Path) -> Vec<BackupJob> {
+    let files = fs::read_dir(mount.join(STORE_DIR).join(BACKUP_RECORDS_DIR));
     let files = files.into_iter().flatten().flatten();
     let mut jobs: Vec<_> = files
         .filter(|file| file.file_type().is_ok_and(|kind| kind.is_file()))
-        .filter_map(|file| job(&file.path()))
+        .filter_map(|file| read_job(&file.path()))
         .collect();
     jobs.sort_by(|a, b| (&a.settings, &a.kind).cmp(&(&b.settings, &b.kind)));
     jobs
 }
 
-/// Like [`jobs`], with those whose timer was enabled for the resource long ago, and that have never run.
-pub(crate) fn jobs_and_timers(mount: &Path, resource: &str) -> Vec<BackupJob> {
-    let mut all = jobs(mount);
-    let silent = never_run(&all, Path::new(ENABLED_TIMERS), resource);
-    all.extend(silent);
-    all
+/// Returns the [`recorded_jobs`], and also the jobs that have never run although their timer for
+/// the resource has been enabled for longer than their default maximum age.
+pub(crate) fn recorded_and_never_run_jobs(mount: &Path, resource: &str) -> Vec<BackupJob> {
+    let mut jobs = recorded_jobs(mount);
+    let jobs_that_never_ran =
+        overdue_jobs_that_never_ran(&jobs, Path::new(ENABLED_TIMERS_DIR), resource);
+    jobs.extend(jobs_that_never_ran);
+    jobs
 }
 
-fn never_run(known: &[BackupJob], timers: &Path, settings: &str) -> Vec<BackupJob> {
-    let overdue = |kind: &str| {
-        let link = timers.join(format!("ha-failover-backup-{kind}@{settings}.timer"));
-        let enabled_for = link
+fn overdue_jobs_that_never_ran(
+    jobs_that_ran: &[BackupJob],
+    timers_dir: &Path,
+    settings: &str,
+) -> Vec<BackupJob> {
+    let job_if_overdue = |kind: &str| {
+        let timer_link = timers_dir.join(format!("ha-failover-backup-{kind}@{settings}.timer"));
+        let time_since_enabled = timer_link
             .symlink_metadata()
             .ok()?
             .modified()
             .ok()?
             .elapsed()
             .ok()?;
-        let is_known = known
+        let has_run = jobs_that_ran
             .iter()
             .any(|job| job.settings == settings && job.kind == kind);
-        (!is_known && enabled_for > default_max_age(kind)).then(|| BackupJob {
+        (!has_run && time_since_enabled > default_max_age(kind)).then(|| BackupJob {
             settings: settings.to_owned(),
             kind: kind.to_owned(),
             node: hostname(),
@@ -329,10 +351,13 @@ fn never_run(known: &[BackupJob], timers: &Path, settings: &str) -> Vec<BackupJo
             ..BackupJob::default()
         })
     };
-    JOBS.iter().filter_map(|(kind, _)| overdue(kind)).collect()
+    DEFAULT_MAX_AGE_HOURS_BY_JOB
+        .iter()
+        .filter_map(|(kind, _)| job_if_overdue(kind))
+        .collect()
 }
 
-fn job(path: &Path) -> Option<BackupJob> {
+fn read_job(path: &Path) -> Option<BackupJob> {
     let name = path.file_name()?.to_str()?.strip_suffix(".json")?;
     let (settings, kind) = name.rsplit_once('.')?;
     let record = read_json(path).transpose()?.unwrap_or_else(|error| Record {
@@ -341,32 +366,37 @@ fn job(path: &Path) -> Option<BackupJob> {
         failure: Some(error.to_string()),
         ..Record::default()
     });
-    // The process may have finished since the file was read.
-    let killed = record.running.as_ref().is_some_and(Process::was_killed)
-        && read_json::<Record>(path).is_ok_and(|again| again.as_ref() == Some(&record));
+    // The record is read again, because the process may have finished normally since the first
+    // read.
+    let was_killed = record.running.as_ref().is_some_and(Process::was_killed)
+        && read_json::<Record>(path)
+            .is_ok_and(|reread_record| reread_record.as_ref() == Some(&record));
     Some(BackupJob {
         settings: settings.to_owned(),
         kind: kind.to_owned(),
         node: record.node,
         last_success: record.last_success,
-        failure: record.failure.or(killed.then(|| KILLED.into())),
+        failure: record
+            .failure
+            .or(was_killed.then(|| KILLED_FAILURE_TEXT.into())),
         incomplete: record.incomplete,
-        overdue: age(record.last_success.unwrap_or(record.first_run)) > record.max_age_s,
+        overdue: age_in_seconds(record.last_success.unwrap_or(record.first_run)) > record.max_age_s,
         max_age_s: record.max_age_s,
     })
 }
 
-fn path(mount: &Path, settings: &str, kind: &str) -> PathBuf {
+fn job_record_path(mount: &Path, settings: &str, kind: &str) -> PathBuf {
     let name = format!("{settings}.{kind}.json");
-    mount.join(STORE_DIR).join(DIR).join(name)
+    mount.join(STORE_DIR).join(BACKUP_RECORDS_DIR).join(name)
 }
 
-/// A time in the future counts by its distance, so that a wrong clock cannot end the monitoring.
-fn age(time: i64) -> u64 {
-    now().abs_diff(time)
+/// Returns the seconds between `time` and now. A time in the future counts by its distance, so that
+/// a wrong clock cannot keep a job from becoming overdue.
+fn age_in_seconds(time: i64) -> u64 {
+    now_unix_seconds().abs_diff(time)
 }
 
-fn now() -> i64 {
+fn now_unix_seconds() -> i64 {
     jiff::Timestamp::now().as_second()
 }
 
@@ -391,11 +421,11 @@ mod tests {
 
     /// Whether the job has failed, and whether it is overdue.
     fn state(mount: &tempfile::TempDir) -> (bool, bool) {
-        let job = jobs(mount.path()).remove(0);
+        let job = recorded_jobs(mount.path()).remove(0);
         assert_eq!((&*job.settings, &*job.kind), ("r0.nas", "send"));
         let state = (job.failure.is_some(), job.overdue);
         assert_eq!(
-            job.warning("r0", mount.path(), "node1").is_some(),
+            job.status_warning("r0", mount.path(), "node1").is_some(),
             state.0 || state.1
         );
         state
@@ -420,11 +450,13 @@ mod tests {
     #[test]
     fn a_job_is_overdue_by_its_distance_from_now() {
         let (mount, recorder) = store();
-        recorder.update(|r| r.first_run -= 2 * DAY).unwrap();
+        recorder.update_record(|r| r.first_run -= 2 * DAY).unwrap();
         assert_eq!(state(&mount), (false, true));
         for (offset, overdue) in [(-2 * DAY, true), (-DAY / 2, false), (900 * DAY, true)] {
-            let success = Some(now() + offset);
-            recorder.update(|r| r.last_success = success).unwrap();
+            let success = Some(now_unix_seconds() + offset);
+            recorder
+                .update_record(|r| r.last_success = success)
+                .unwrap();
             assert_eq!(state(&mount), (false, overdue));
         }
     }
@@ -436,7 +468,7 @@ mod tests {
         for (boot_id, failed) in [("other".to_owned(), false), (this_boot, true)] {
             let pid = u32::MAX;
             let running = Some(Process { boot_id, pid });
-            recorder.update(|r| r.running = running).unwrap();
+            recorder.update_record(|r| r.running = running).unwrap();
             assert_eq!(state(&mount), (failed, false));
             recorder.started().unwrap();
             assert_eq!(state(&mount), (failed, false));
@@ -460,7 +492,7 @@ mod tests {
         Recorder::new(mount.path(), "r0", "snapshot", Duration::MAX)
             .started()
             .unwrap();
-        let silent = never_run(&jobs(mount.path()), timers.path(), "r0");
+        let silent = overdue_jobs_that_never_ran(&recorded_jobs(mount.path()), timers.path(), "r0");
         assert_eq!(
             Vec::from_iter(silent.iter().map(|job| (&*job.kind, job.overdue))),
             [("send", true)]

@@ -10,16 +10,16 @@ use super::lock::Working;
 use crate::base::files::read_json;
 use crate::base::runtime;
 
-/// The part of the record that shows a change under way.
+/// The fields of `applied.json` that show whether a configuration change is unfinished.
 #[derive(Deserialize)]
-struct Progress {
+struct ChangeProgress {
     pending: bool,
     pending_by: Option<String>,
 }
 
-/// The part of the record that has DRBD's configuration. It may hold secrets.
+/// The fields of `applied.json` that hold DRBD's configuration, which may contain secrets.
 #[derive(Deserialize)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedConfig {
     pending: bool,
     pub(crate) files: DrbdFiles,
     pub(crate) generation: Generation,
@@ -37,35 +37,39 @@ pub(crate) struct Generation {
     id: String,
 }
 
-fn read<T: DeserializeOwned>(state_dir: &Path) -> Option<T> {
+fn read_applied_record<T: DeserializeOwned>(state_dir: &Path) -> Option<T> {
     read_json(&state_dir.join(".config/applied.json")).ok()?
 }
 
-/// A command that still runs holds the configuration's lock.
-fn is_running() -> bool {
-    Working::on(&runtime::resolve("admin")).is_some()
+/// Whether a command that changes the configuration is running, which shows in its holding the
+/// configuration's lock.
+fn is_admin_command_running() -> bool {
+    Working::find_lock_holder(&runtime::resolve("admin")).is_some()
 }
 
-/// The containers whose move out of `lxcpath` was interrupted, each with its destination.
+/// Returns the containers whose move out of `lxcpath` was interrupted, each with its destination.
 pub(crate) fn interrupted_moves(lxcpath: &Path) -> BTreeMap<String, String> {
-    let read = || ha_container::migration::outgoing(lxcpath);
-    // The second reading leaves out a move that has ended since the first.
-    match read().is_empty() || is_running() {
+    let read_outgoing_moves = || ha_container::migration::outgoing(lxcpath);
+    // The moves are read again after the lock was tested, so that a move that has completed in
+    // between is not reported as interrupted.
+    match read_outgoing_moves().is_empty() || is_admin_command_running() {
         true => BTreeMap::new(),
-        false => read(),
+        false => read_outgoing_moves(),
     }
 }
 
-/// The command that was interrupted, such as `apply`.
-pub(crate) fn interrupted(state_dir: &Path) -> Option<String> {
-    if is_running() {
+/// Returns the name of the command, such as `apply`, whose configuration change was interrupted.
+pub(crate) fn interrupted_command(state_dir: &Path) -> Option<String> {
+    if is_admin_command_running() {
         return None;
     }
-    let change: Progress = read(state_dir)?;
-    (change.pending && !is_running()).then(|| change.pending_by.unwrap_or_else(|| "apply".into()))
+    let change: ChangeProgress = read_applied_record(state_dir)?;
+    (change.pending && !is_admin_command_running())
+        .then(|| change.pending_by.unwrap_or_else(|| "apply".into()))
 }
 
-/// The last applied generation, unless a later change was begun and not completed.
-pub(crate) fn applied(state_dir: &Path) -> Option<Applied> {
-    read(state_dir).filter(|applied: &Applied| !applied.pending)
+/// Returns the configuration that was last applied, unless a later change was begun and not
+/// completed.
+pub(crate) fn last_applied_config(state_dir: &Path) -> Option<AppliedConfig> {
+    read_applied_record(state_dir).filter(|applied: &AppliedConfig| !applied.pending)
 }

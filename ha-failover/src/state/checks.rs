@@ -56,16 +56,16 @@ impl CheckSummary {
         CheckSummary {
             kind,
             node: node.to_owned(),
-            finished: now(),
+            finished: now_unix_seconds(),
             clean,
         }
     }
 
-    /// The time since it completed. A time in the future counts by its distance, so that a wrong
-    /// clock cannot postpone checks indefinitely.
+    /// Returns the time since the check completed. A time in the future counts by its distance, so
+    /// that a wrong clock cannot postpone checks indefinitely.
     #[must_use]
     pub fn age(&self) -> Duration {
-        Duration::from_secs(now().abs_diff(self.finished))
+        Duration::from_secs(now_unix_seconds().abs_diff(self.finished))
     }
 }
 
@@ -143,12 +143,12 @@ pub struct Affected {
 }
 
 impl Affected {
-    pub(crate) fn add(&mut self, more: Affected) {
-        self.bytes += more.bytes;
-        self.metadata_bytes += more.metadata_bytes;
-        self.unused_bytes += more.unused_bytes;
-        self.unknown_bytes += more.unknown_bytes;
-        self.files.extend(more.files);
+    pub(crate) fn add(&mut self, other: Affected) {
+        self.bytes += other.bytes;
+        self.metadata_bytes += other.metadata_bytes;
+        self.unused_bytes += other.unused_bytes;
+        self.unknown_bytes += other.unknown_bytes;
+        self.files.extend(other.files);
     }
 
     pub(crate) fn is_unused(&self) -> bool {
@@ -161,11 +161,11 @@ impl Affected {
     }
 
     /// Whether this damage accounts for all `differences` that are in use, so that the other replica is the good one.
-    pub(crate) fn explains(&self, differences: &Self) -> bool {
-        let used = |blocks: &Self| blocks.bytes.saturating_sub(blocks.unused_bytes);
+    pub(crate) fn explains_differences(&self, differences: &Self) -> bool {
+        let used_bytes = |blocks: &Self| blocks.bytes.saturating_sub(blocks.unused_bytes);
         differences.unknown_bytes + differences.metadata_bytes == 0
             && differences.files.is_subset(&self.files)
-            && used(self) >= used(differences)
+            && used_bytes(self) >= used_bytes(differences)
     }
 
     /// Whether a block that is in use may be in both sets.
@@ -189,12 +189,14 @@ pub struct AffectedFile {
     pub checksummed: bool,
 }
 
-/// How far an unfinished check has come without finding anything.
+/// The position up to which an unfinished verify or scrub has found no differences or damage. A
+/// later run resumes there.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
-    /// The disks that the position refers to.
+    /// Identifies the disks that `position` refers to.
     scope: String,
     position: u64,
+    /// When the checkpoint was saved, in seconds since 1970.
     saved: i64,
 }
 
@@ -205,13 +207,14 @@ impl Checkpoint {
         Checkpoint {
             scope: scope.to_owned(),
             position,
-            saved: now(),
+            saved: now_unix_seconds(),
         }
     }
 
-    pub(crate) fn position_in(&self, scope: &str) -> Option<u64> {
-        let valid = self.scope == scope && now().abs_diff(self.saved) < Self::VALID_FOR_SECONDS;
-        valid.then_some(self.position)
+    pub(crate) fn resume_position_for(&self, scope: &str) -> Option<u64> {
+        let is_checkpoint_valid = self.scope == scope
+            && now_unix_seconds().abs_diff(self.saved) < Self::VALID_FOR_SECONDS;
+        is_checkpoint_valid.then_some(self.position)
     }
 }
 
@@ -222,37 +225,39 @@ pub(crate) struct CheckRecord {
 }
 
 impl CheckRecord {
-    /// An unreadable record counts as empty, which makes the check due.
+    /// Reads the record of a verify or scrub from the store at `mount`. An unreadable record counts
+    /// as empty, which makes the check due.
     pub(crate) fn read(mount: &Path, kind: CheckKind) -> Self {
-        read_json(&path(mount, kind))
+        read_json(&check_record_path(mount, kind))
             .ok()
             .flatten()
             .unwrap_or_default()
     }
 
-    /// The blocks that the last verify has left different, unless a later one may have found more.
-    pub(crate) fn open_differences(self) -> Option<Affected> {
-        let last = self.last.filter(|_| self.checkpoint.is_none())?;
-        (last.resynced != last.peers).then_some(last.differences)
+    /// Returns the differing blocks that the last verify found and did not resync. Returns `None`
+    /// while a later verify is unfinished, because that verify may have found more.
+    pub(crate) fn unresolved_differences(self) -> Option<Affected> {
+        let last_result = self.last.filter(|_| self.checkpoint.is_none())?;
+        (last_result.resynced != last_result.peers).then_some(last_result.differences)
     }
 
     pub(crate) fn write(&self, mount: &Path, kind: CheckKind) -> Result<()> {
-        write_json(&path(mount, kind), self)
+        write_json(&check_record_path(mount, kind), self)
     }
 }
 
-pub(crate) fn summaries(mount: &Path) -> Vec<CheckSummary> {
+pub(crate) fn last_check_summaries(mount: &Path) -> Vec<CheckSummary> {
     [CheckKind::Verify, CheckKind::Scrub]
         .into_iter()
         .filter_map(|kind| Some(CheckRecord::read(mount, kind).last?.summary))
         .collect()
 }
 
-fn path(mount: &Path, kind: CheckKind) -> PathBuf {
+fn check_record_path(mount: &Path, kind: CheckKind) -> PathBuf {
     mount.join(STORE_DIR).join(format!("{kind}.json"))
 }
 
-fn now() -> i64 {
+fn now_unix_seconds() -> i64 {
     jiff::Timestamp::now().as_second()
 }
 
@@ -290,7 +295,7 @@ mod tests {
             ("a tree", "a tree", false),
         ] {
             assert_eq!(
-                blocks(damage).explains(&blocks(differences)),
+                blocks(damage).explains_differences(&blocks(differences)),
                 explains,
                 "{differences} / {damage}"
             );

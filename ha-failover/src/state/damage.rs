@@ -133,10 +133,13 @@ pub fn veto(dir: &Path, object: &str, peer: Option<IpAddr>) -> bool {
     // The `fence-peer` handler looks the refusal up by the peer's address, and leaves I/O suspended
     // if it finds none. DRBD 8.4 passes no address once it is StandAlone, so the refusal is noted
     // both with and without the address.
-    let notes = [peer, None]
+    let refusal_note_paths = [peer, None]
         .into_iter()
         .filter_map(|peer| refused_resync_note_path(dir, object, peer));
-    notes.map(|file| drop(files::replace(&file, b""))).count() > 0
+    refusal_note_paths
+        .map(|file| drop(files::replace(&file, b"")))
+        .count()
+        > 0
 }
 
 /// Whether the connection has just ended because [`veto`] refused a resync. DRBD's handshake has

@@ -13,26 +13,29 @@ use crate::placement::{Fence, Resource, fnv1a};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LastDrill {
-    /// When it ended, in seconds since 1970.
+    /// When the drill ended, in seconds since 1970.
     pub at: i64,
-    /// Whether nothing was lost.
+    /// Whether the drill lost nothing.
     pub passed: bool,
     /// Whether `failover-agent` moved the store.
     pub automatic: bool,
-    /// Identifies the fence settings that it has tested; `None` before release 0.2.3.
+    /// A digest of the fence settings that the drill has tested; `None` in records from before
+    /// release 0.2.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fence: Option<u64>,
 }
 
-/// Secrets are masked in the serialized form, so a new password changes nothing.
-fn digest(fence: &Fence) -> Option<u64> {
+/// Hashes the fence settings, except for their deadline. Secrets are masked in the serialized
+/// settings, so a new password does not change the digest.
+fn fence_settings_digest(fence: &Fence) -> Option<u64> {
     let mut settings = serde_json::to_value(fence).ok()?;
     settings.as_object_mut()?.remove("deadline");
-    // Programs that read JSON numbers as floats keep 53 bits.
+    // The hash is shortened to 48 bits, because programs that read JSON numbers as floats keep only
+    // 53 bits.
     Some(fnv1a(&settings.to_string()) >> 16)
 }
 
-fn path(state_dir: &Path, resource: &str) -> PathBuf {
+fn drill_record_path(state_dir: &Path, resource: &str) -> PathBuf {
     state_dir.join(resource).join("drill.json")
 }
 
@@ -41,15 +44,16 @@ impl LastDrill {
     ///
     /// # Errors
     ///
-    /// If it exists and cannot be read.
+    /// If the record exists and cannot be read.
     pub fn read(state_dir: &Path, resource: &str) -> Result<Option<Self>> {
-        read_json(&path(state_dir, resource))
+        read_json(&drill_record_path(state_dir, resource))
     }
 
-    /// Whether it has run with other fence settings than these, and so says nothing about them.
+    /// Whether the drill ran with fence settings other than `fence`, and so says nothing about
+    /// `fence`.
     #[must_use]
     pub fn predates(&self, fence: &Fence) -> bool {
-        self.fence.is_some() && self.fence != digest(fence)
+        self.fence.is_some() && self.fence != fence_settings_digest(fence)
     }
 
     /// Records a drill with a power-off that has just ended, with the fence settings that it has tested.
@@ -64,10 +68,10 @@ impl LastDrill {
         automatic: bool,
     ) -> Result<()> {
         let drill = LastDrill {
-            fence: digest(&resource.fence),
-            ..LastDrill::now(passed, automatic)
+            fence: fence_settings_digest(&resource.fence),
+            ..LastDrill::ended_now(passed, automatic)
         };
-        write_json(&path(state_dir, &resource.name), &drill)
+        write_json(&drill_record_path(state_dir, &resource.name), &drill)
     }
 
     /// Like [`LastDrill::record_for`], but the drill also counts after the fence settings have changed.
@@ -77,12 +81,12 @@ impl LastDrill {
     /// If the state directory cannot be written.
     pub fn record(state_dir: &Path, resource: &str, passed: bool, automatic: bool) -> Result<()> {
         write_json(
-            &path(state_dir, resource),
-            &LastDrill::now(passed, automatic),
+            &drill_record_path(state_dir, resource),
+            &LastDrill::ended_now(passed, automatic),
         )
     }
 
-    fn now(passed: bool, automatic: bool) -> Self {
+    fn ended_now(passed: bool, automatic: bool) -> Self {
         LastDrill {
             at: jiff::Timestamp::now().as_second(),
             passed,

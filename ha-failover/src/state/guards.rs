@@ -1,6 +1,6 @@
-//! Stores the two records by which a node refuses a resync: the lead, which says that this replica
-//! has writes that its peer lacks, and the verdict of damage. `transitions` decides how they
-//! change.
+//! Stores the two records by which a node refuses a resync: the ahead record, which says that this
+//! replica has writes that its peer lacks, and the verdict of damage. `transitions` decides how
+//! they change.
 //!
 //! The records are files in the resource's state directory, so that they survive a reboot. DRBD
 //! tells its usermode helper only a resource name or a minor, and the helper has no placement, so
@@ -8,8 +8,8 @@
 //!
 //! The helper allows a resync if it finds no link. After a boot the links must therefore be
 //! published again before DRBD connects, or a resync could overwrite the only good copy of some
-//! data. For the same reason a lead is linked before its file is written, and a link without a
-//! file, or a file that cannot be read, counts as a lead.
+//! data. For the same reason the ahead record is linked before its file is written, and a link
+//! without a file, or a file that cannot be read, counts as that record.
 //!
 //! A refusal holds even if it cannot be stored, so that a full or read-only state directory does
 //! not let a resync through.
@@ -68,11 +68,13 @@ impl GuardFiles {
 
     fn find_by_links_in(dirs: &[&str], object: &str) -> Option<Self> {
         let dirs = Vec::from_iter(dirs.iter().copied().map(runtime::resolve));
-        let state_of = |link: &Path| Some(fs::read_link(link).ok()?.parent()?.to_owned());
-        let state_dir = dirs.iter().find_map(|dir| state_of(&dir.join(object)))?;
+        let state_dir_of_link = |link: &Path| Some(fs::read_link(link).ok()?.parent()?.to_owned());
+        let state_dir = dirs
+            .iter()
+            .find_map(|dir| state_dir_of_link(&dir.join(object)))?;
         let links = dirs.iter().flat_map(fs::read_dir).flatten().flatten();
         let drbd_names = links
-            .filter(|link| state_of(&link.path()).as_ref() == Some(&state_dir))
+            .filter(|link| state_dir_of_link(&link.path()).as_ref() == Some(&state_dir))
             .filter_map(|link| link.file_name().into_string().ok())
             .collect();
         Some(GuardFiles {
@@ -95,15 +97,15 @@ impl GuardFiles {
 
     /// Whether `link` exists and leads to a record of this resource. Another resource may have left
     /// a link for one of this resource's minors.
-    fn owns(&self, link: &Path) -> bool {
-        let state_dir = |record: PathBuf| Some(record.parent()?.file_name()?.to_owned());
-        let linked = fs::read_link(link).ok().and_then(state_dir);
-        linked.is_some() && linked.as_deref() == self.state_dir.file_name()
+    fn owns_link(&self, link: &Path) -> bool {
+        let resource_name_of = |record: PathBuf| Some(record.parent()?.file_name()?.to_owned());
+        let linked_resource = fs::read_link(link).ok().and_then(resource_name_of);
+        linked_resource.is_some() && linked_resource.as_deref() == self.state_dir.file_name()
     }
 
-    fn own_links(&self, dir: &str) -> Vec<PathBuf> {
+    fn existing_own_links(&self, dir: &str) -> Vec<PathBuf> {
         let mut links = self.helper_link_paths(dir);
-        links.retain(|link| self.owns(link));
+        links.retain(|link| self.owns_link(link));
         links
     }
 
@@ -128,7 +130,7 @@ impl GuardFiles {
             for minor in minors {
                 let link = runtime::resolve(dir).join(format!("minor-{minor}"));
                 if link.is_symlink()
-                    && !self.owns(&link)
+                    && !self.owns_link(&link)
                     && let Err(e) = fs::remove_file(link)
                     && e.kind() != io::ErrorKind::NotFound
                 {
@@ -147,7 +149,7 @@ impl GuardFiles {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
             Err(e) => return Err(e),
         }
-        for link in self.own_links(dir) {
+        for link in self.existing_own_links(dir) {
             // Another process may have removed the link, so an error is ignored.
             let _ = fs::remove_file(link);
         }
@@ -178,19 +180,20 @@ impl GuardFiles {
     /// called the usermode helper.
     pub(crate) fn has_split_brain_with_other_peer(&self) -> bool {
         let record = read_json::<UnreplicatedWritesRecord>(&self.state_dir.join(AHEAD_FILE));
-        let other = record.ok().flatten().and_then(|it| it.peer);
-        other
+        let split_brain_peer = record.ok().flatten().and_then(|it| it.peer);
+        split_brain_peer
             .zip(self.peer)
-            .is_some_and(|(other, peer)| other != peer)
+            .is_some_and(|(recorded_peer, peer)| recorded_peer != peer)
     }
 
     fn read_records(&self) -> Guards {
-        let is_linked = !self.own_links(AHEAD_DIR).is_empty();
-        let lead = match read_json::<UnreplicatedWritesRecord>(&self.state_dir.join(AHEAD_FILE)) {
-            Ok(Some(record)) if record.diverged.is_some() => UnreplicatedWrites::Diverged,
-            Ok(None) if !is_linked => UnreplicatedWrites::None,
-            _ => UnreplicatedWrites::Ahead,
-        };
+        let has_ahead_link = !self.existing_own_links(AHEAD_DIR).is_empty();
+        let unreplicated_writes =
+            match read_json::<UnreplicatedWritesRecord>(&self.state_dir.join(AHEAD_FILE)) {
+                Ok(Some(record)) if record.diverged.is_some() => UnreplicatedWrites::Diverged,
+                Ok(None) if !has_ahead_link => UnreplicatedWrites::None,
+                _ => UnreplicatedWrites::Ahead,
+            };
         // If the lookup of the damage verdict's file fails, the file is assumed to exist, so that a
         // possibly damaged replica does not become the source of a resync.
         let has_verdict = self.state_dir.join(damage::VERDICT_FILE).try_exists();
@@ -201,50 +204,61 @@ impl GuardFiles {
         } else {
             DamageSuspicion::Recorded
         };
-        Guards { lead, damage }
+        Guards {
+            unreplicated_writes,
+            damage,
+        }
     }
 
-    /// Updates the stored records of a lead and of damage with `evidence`, and returns whether a
-    /// resync is refused. The caller must obey a refusal even if the records could not be stored.
-    pub(crate) fn apply(&self, evidence: GuardEvent) -> (Transition, io::Result<()>) {
-        let before = self.read_records();
-        let transition = before.after(evidence);
-        let refusal = damage::refused_resync_marker_path(&self.resource_name());
-        let mut marker_written = Ok(());
-        if transition.next.damage != DamageSuspicion::RefusedAsSource {
+    /// Applies `event` to the stored records of unreplicated writes and of damage. Returns the
+    /// transition, which says whether a resync is refused, and the result of storing it. The caller
+    /// must obey a refusal even if the records could not be stored.
+    pub(crate) fn apply(&self, event: GuardEvent) -> (Transition, io::Result<()>) {
+        let old_guards = self.read_records();
+        let transition = old_guards.transition_on(event);
+        let refusal_marker_path = damage::refused_resync_marker_path(&self.resource_name());
+        let mut marker_write_result = Ok(());
+        if transition.new_guards.damage != DamageSuspicion::RefusedAsSource {
             // The refusal marker may not exist, so an error is ignored.
-            let _ = fs::remove_file(refusal);
-        } else if transition.refuses_resync && evidence != GuardEvent::BecomesTarget {
-            marker_written = files::replace(&refusal, b"").map_err(io::Error::other);
+            let _ = fs::remove_file(refusal_marker_path);
+        } else if transition.refuses_resync && event != GuardEvent::BecomesTarget {
+            marker_write_result =
+                files::replace(&refusal_marker_path, b"").map_err(io::Error::other);
         }
         (
             transition,
-            self.write_records(before, transition.next)
-                .and(marker_written),
+            self.write_records(old_guards, transition.new_guards)
+                .and(marker_write_result),
         )
     }
 
-    /// Updates the files and links from the state `before` to the state `after`. It never creates
-    /// the file of a damage verdict: only the code that found the damage knows the reason and
-    /// blocks.
-    fn write_records(&self, before: Guards, after: Guards) -> io::Result<()> {
-        match (before.damage, after.damage) {
+    /// Updates the files and links from the state `old_guards` to the state `new_guards`. It never
+    /// creates the file of a damage verdict: only the code that found the damage knows the reason
+    /// and blocks.
+    fn write_records(&self, old_guards: Guards, new_guards: Guards) -> io::Result<()> {
+        match (old_guards.damage, new_guards.damage) {
             (DamageSuspicion::None, _) => {}
             (_, DamageSuspicion::None) => self.remove_record(damage::DIR, damage::VERDICT_FILE)?,
             _ => self.create_helper_links(damage::DIR, damage::VERDICT_FILE)?,
         }
         let path = self.state_dir.join(AHEAD_FILE);
-        match (before.lead, after.lead) {
+        match (
+            old_guards.unreplicated_writes,
+            new_guards.unreplicated_writes,
+        ) {
             (UnreplicatedWrites::None, UnreplicatedWrites::None) => Ok(()),
             (_, UnreplicatedWrites::None) => self.remove_record(AHEAD_DIR, AHEAD_FILE),
-            _ if before.lead == after.lead && path.exists() => {
+            _ if old_guards.unreplicated_writes == new_guards.unreplicated_writes
+                && path.exists() =>
+            {
                 self.create_helper_links(AHEAD_DIR, AHEAD_FILE)
             }
             _ => {
                 self.create_helper_links(AHEAD_DIR, AHEAD_FILE)?;
                 let record = UnreplicatedWritesRecord {
                     version: 1,
-                    diverged: (after.lead == UnreplicatedWrites::Diverged).then(wall_clock),
+                    diverged: (new_guards.unreplicated_writes == UnreplicatedWrites::Diverged)
+                        .then(wall_clock),
                     peer: self.peer,
                 };
                 write_json(&path, &record).map_err(io::Error::other)

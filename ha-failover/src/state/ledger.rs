@@ -32,7 +32,7 @@ use crate::placement::{Resource, sealed};
 pub const STORE_DIR: &str = ".ha-failover";
 /// The file name of [`OwnerRecord`] in [`STORE_DIR`].
 pub const OWNER_FILE: &str = "owner.json";
-/// The copy of the ledger that is kept when the store's metadata is wiped.
+/// The name of the file that keeps a copy of the ledger when the store's metadata is wiped.
 const WIPED_LEDGER_FILE: &str = "ledger.json.wiped";
 /// The name under which a damaged owner record is kept when a new record replaces it.
 const DAMAGED_OWNER_FILE: &str = "owner.json.damaged";
@@ -148,8 +148,8 @@ impl Ledger {
 
     /// Whether the local data was seen to be up to date during this boot.
     pub(crate) fn data_was_current_in_boot(&self, boot_id: &str) -> bool {
-        let seen = self.current.as_ref();
-        seen.is_some_and(|current| current.boot_id == boot_id && !boot_id.is_empty())
+        let last_seen_current = self.current.as_ref();
+        last_seen_current.is_some_and(|current| current.boot_id == boot_id && !boot_id.is_empty())
     }
 
     /// Returns the count of received sectors, if it was recorded during the boot `boot_id`.
@@ -285,36 +285,36 @@ impl OwnerRecord {
         }
     }
 
-    /// Returns the containers among `defined` that this record's owner or an earlier owner ran, and
+    /// Returns those of `containers_in_store` that this record's owner or an earlier owner ran, and
     /// that the placement of `resource` lacks.
     pub(crate) fn containers_dropped_from_placement(
         &self,
         resource: &Resource,
-        defined: &[String],
+        containers_in_store: &[String],
     ) -> BTreeSet<String> {
         #[derive(Deserialize)]
         struct PlacedContainer {
             name: String,
         }
-        let placed =
+        let previously_placed =
             Vec::<PlacedContainer>::deserialize(&self.placement["containers"]).unwrap_or_default();
-        let mut containers = self.containers_still_omitted(resource, defined);
+        let mut containers = self.containers_still_omitted(resource, containers_in_store);
         containers.extend(unplaced_containers(
-            placed.iter().map(|it| &it.name),
+            previously_placed.iter().map(|it| &it.name),
             resource,
-            defined,
+            containers_in_store,
         ));
         containers
     }
 
-    /// Returns the containers of [`OwnerRecord::omitted`] that are still `defined` in the store,
-    /// and still missing from the placement of `resource`.
+    /// Returns the containers of [`OwnerRecord::omitted`] that are still among
+    /// `containers_in_store`, and still missing from the placement of `resource`.
     pub(crate) fn containers_still_omitted(
         &self,
         resource: &Resource,
-        defined: &[String],
+        containers_in_store: &[String],
     ) -> BTreeSet<String> {
-        unplaced_containers(self.omitted.iter(), resource, defined)
+        unplaced_containers(self.omitted.iter(), resource, containers_in_store)
     }
 
     /// Reads the record of a mounted store; `None` if it has none.
@@ -330,8 +330,8 @@ impl OwnerRecord {
         )
     }
 
-    /// Like [`OwnerRecord::read`], but `None` for a damaged record: it names no owner, and the next
-    /// record replaces it.
+    /// Like [`OwnerRecord::read`], but returns `None` for a damaged record, because such a record
+    /// names no owner, and the next claim replaces it.
     pub(crate) fn read_unless_damaged(mount: &Path) -> Result<Option<Self>> {
         match Self::read(mount) {
             Err(e) if e.kind() == ErrorKind::Damaged => Ok(None),
@@ -341,9 +341,9 @@ impl OwnerRecord {
 
     /// Rewrites the record of a mounted store if release 0.2.0 left secrets in it.
     pub(crate) fn remove_secrets(mount: &Path) -> Result<()> {
-        let stored = read_json::<Value>(&mount.join(STORE_DIR).join(OWNER_FILE))?;
-        match stored.zip(Self::read(mount)?) {
-            Some((stored, record)) if stored["placement"] != record.placement => {
+        let raw_record = read_json::<Value>(&mount.join(STORE_DIR).join(OWNER_FILE))?;
+        match raw_record.zip(Self::read(mount)?) {
+            Some((raw_record, record)) if raw_record["placement"] != record.placement => {
                 record.write(mount)
             }
             _ => Ok(()),
@@ -369,14 +369,14 @@ impl OwnerRecord {
         record.version = FORMAT_VERSION;
         match OwnerRecord::read(mount) {
             Ok(None) => {}
-            Ok(Some(old)) => {
-                for (name, value) in old.unknown {
+            Ok(Some(old_record)) => {
+                for (name, value) in old_record.unknown {
                     record.unknown.entry(name).or_insert(value);
                 }
             }
             Err(e) if e.kind() == ErrorKind::Damaged => {
-                let aside = dir.join(DAMAGED_OWNER_FILE);
-                fs::rename(&path, &aside).map_err(|e| {
+                let damaged_copy_path = dir.join(DAMAGED_OWNER_FILE);
+                fs::rename(&path, &damaged_copy_path).map_err(|e| {
                     let message = format!("{} cannot be moved away", node_ops::shown(&path));
                     Error::io(ErrorKind::State, message, e)
                 })?;
@@ -385,27 +385,28 @@ impl OwnerRecord {
         }
         loop {
             match write_json(&path, &record) {
-                Err(e) if full(&e) && store_reserve::release(&dir) => {}
-                written => break written?,
+                Err(e) if full(&e) && store_reserve::release_one_piece(&dir) => {}
+                write_result => break write_result?,
             }
         }
         // Space is reserved for the next record, in case the store is full by then. A failure to
         // reserve it does not fail this write.
-        let _ = store_reserve::keep(&dir);
+        let _ = store_reserve::replenish(&dir);
         Ok(())
     }
 }
 
-/// Returns the containers among `names` that are `defined` in the store but missing from the
+/// Returns the containers among `names` that are in `containers_in_store` but missing from the
 /// placement of `resource`.
 fn unplaced_containers<'a>(
     names: impl Iterator<Item = &'a String>,
     resource: &Resource,
-    defined: &[String],
+    containers_in_store: &[String],
 ) -> BTreeSet<String> {
     let is_placed = |name: &String| resource.containers.iter().any(|it| it.name == *name);
-    let lacking = names.filter(|name| defined.contains(name) && !is_placed(name));
-    lacking.cloned().collect()
+    let unplaced_names =
+        names.filter(|name| containers_in_store.contains(name) && !is_placed(name));
+    unplaced_names.cloned().collect()
 }
 
 /// The state directory of one resource on this node.
@@ -454,11 +455,11 @@ impl StateDir {
     /// [`ErrorKind::State`] when the file exists but cannot be read or parsed, or a newer release
     /// wrote it in a format that this release does not know.
     pub fn ledger(&self) -> Result<Ledger> {
-        let read = read_versioned(&self.dir.join(LEDGER_FILE), FORMAT_VERSION.into())?;
-        Ok(read.unwrap_or_default())
+        let stored_ledger = read_versioned(&self.dir.join(LEDGER_FILE), FORMAT_VERSION.into())?;
+        Ok(stored_ledger.unwrap_or_default())
     }
 
-    /// Keeps a copy of a ledger that is about to be replaced by an empty one.
+    /// Keeps a copy of the ledger, which is about to be replaced by an empty ledger.
     pub(crate) fn back_up_ledger_before_wipe(&self, ledger: &Ledger) -> Result<()> {
         write_json(&self.dir.join(WIPED_LEDGER_FILE), ledger)
     }

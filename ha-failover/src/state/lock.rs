@@ -15,7 +15,8 @@ use nix::unistd::Pid;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::compat::text::lock::{decode, encode};
 
-/// The lock of a resource on this node, held until dropped. The kernel drops it with the process.
+/// The lock of a resource on this node, held until dropped. The kernel releases the lock when the
+/// process ends.
 #[doc(hidden)]
 #[derive(Debug)]
 #[must_use = "dropping this lets another process work on the resource"]
@@ -23,35 +24,41 @@ pub struct Lock {
     _file: Flock<File>,
 }
 
-/// The name of its file in the state directory.
-const FILE: &str = "lock";
+/// The name of the lock file in a resource's state directory.
+const LOCK_FILE_NAME: &str = "lock";
 
 impl Lock {
-    /// The file of the lock. Whoever takes it writes to it, before anything else is changed.
-    pub(crate) fn path(dir: &Path) -> PathBuf {
-        dir.join(FILE)
+    /// Returns the path of the lock file in the state directory `dir`. A process that takes the
+    /// lock writes to this file before it changes anything else.
+    pub(crate) fn file_path(dir: &Path) -> PathBuf {
+        dir.join(LOCK_FILE_NAME)
     }
 
-    /// Takes the lock in a state directory, without waiting. `what` tells other processes the
-    /// reason.
+    /// Takes the lock in a state directory, without waiting. `what` describes the operation to
+    /// other processes that find the lock taken.
     ///
     /// # Errors
     ///
     /// [`ErrorKind::Locked`], naming the holder; [`ErrorKind::State`].
     pub fn take(dir: &Path, what: &str) -> Result<Self> {
         crate::base::reserve::before_operation(dir);
-        let path = Self::path(dir);
-        let file = open(&path).map_err(|e| Error::host(ErrorKind::State, e))?;
+        let path = Self::file_path(dir);
+        let file = open_lock_file(&path).map_err(|e| Error::host(ErrorKind::State, e))?;
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(mut file) => {
-                // Only for people; the lock itself is in the kernel.
+                // The file's text only tells others who holds the lock, so write errors are
+                // ignored. The lock itself is the kernel's `flock`.
                 let _ = file.set_len(0);
                 let _ = file.write_all(encode(std::process::id(), what).as_bytes());
                 Ok(Lock { _file: file })
             }
             Err((_, Errno::EWOULDBLOCK)) => Err(Error::new(
                 ErrorKind::Locked,
-                format!("{} is held by {}", path.display(), holder(&path)),
+                format!(
+                    "{} is held by {}",
+                    path.display(),
+                    describe_lock_holder(&path)
+                ),
             )
             .remedy("wait until it finishes; a resource allows one operation at a time")),
             Err((_, errno)) => Err(Error::io(
@@ -63,9 +70,9 @@ impl Lock {
     }
 }
 
-/// Opens the lock file. `flock` needs no write access, so a service can still be stopped after the
-/// disk has failed.
-fn open(path: &Path) -> node_ops::Result<File> {
+/// Opens the lock file, read-only if it cannot be opened for writing. `flock` needs no write
+/// access, so a service can still be stopped after the disk has failed.
+fn open_lock_file(path: &Path) -> node_ops::Result<File> {
     node_ops::files::open(path).or_else(|e| match e.raw_os_error() {
         Some(libc::EROFS | libc::ENOSPC | libc::EDQUOT | libc::EIO | libc::EPERM) => {
             let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
@@ -83,29 +90,32 @@ fn open(path: &Path) -> node_ops::Result<File> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Working {
-    /// The process.
+    /// The id of the process.
     pub pid: String,
-    /// Its command, e.g. `release r0`.
+    /// The command that the process runs, e.g. `release r0`.
     pub command: String,
 }
 
 impl Working {
-    /// Whether the process is stopped, or was killed and cannot exit. Any other command ends itself at its deadline.
+    /// Whether the process is stopped by a signal or a tracer, or was killed and cannot exit. A
+    /// process in any other state ends its command by itself at the deadline.
     #[must_use]
     pub fn is_hung(&self) -> bool {
         let status = Path::new("/proc").join(&self.pid).join("status");
-        bounded_read::read_to_string(status, Limit::KERNEL).is_ok_and(|status| is_hung(&status))
+        bounded_read::read_to_string(status, Limit::KERNEL)
+            .is_ok_and(|status| is_stopped_or_has_pending_kill(&status))
     }
 
-    /// Whether the process is `failover-agent`, and not this one.
+    /// Whether the lock's holder is a `failover-agent` process other than the calling process.
     pub(crate) fn is_the_agent(&self) -> bool {
-        let name = Path::new("/proc").join(&self.pid).join("comm");
+        let comm_path = Path::new("/proc").join(&self.pid).join("comm");
         self.pid != std::process::id().to_string()
-            && bounded_read::read_to_string(name, Limit::KERNEL)
+            && bounded_read::read_to_string(comm_path, Limit::KERNEL)
                 .is_ok_and(|name| name.trim_end() == "failover-agent")
     }
 
-    /// Asks the process to end in order, even if it is stopped. Returns whether it exists.
+    /// Sends SIGTERM to the process, and SIGCONT in case it is stopped. Returns whether both
+    /// signals could be sent.
     #[must_use]
     pub fn interrupt(&self) -> bool {
         let pid = self
@@ -121,16 +131,18 @@ impl Working {
         })
     }
 
-    /// Reads the lock's file and looks whether the process in it still holds it. To take the lock,
-    /// if only for a moment, would refuse a command that begins just then.
-    pub(crate) fn on(state: &Path) -> Option<Self> {
-        let lock = Lock::path(state);
-        let text = bounded_read::read_to_string(&lock, Limit::STATE).ok()?;
+    /// Returns the process that the lock file in `state_dir` names, if it still has that file open.
+    /// The lock is not tested by taking it, because even a brief hold would refuse a command that
+    /// begins just then.
+    pub(crate) fn find_lock_holder(state_dir: &Path) -> Option<Self> {
+        let lock_path = Lock::file_path(state_dir);
+        let text = bounded_read::read_to_string(&lock_path, Limit::STATE).ok()?;
         let (pid, command) = decode(&text)?;
-        let lock = fs::canonicalize(lock).ok()?;
-        let open = fs::read_dir(PathBuf::from("/proc").join(pid).join("fd")).ok()?;
-        open.flatten()
-            .any(|fd| fs::read_link(fd.path()).is_ok_and(|file| file == lock))
+        let lock_path = fs::canonicalize(lock_path).ok()?;
+        let open_descriptors = fs::read_dir(PathBuf::from("/proc").join(pid).join("fd")).ok()?;
+        open_descriptors
+            .flatten()
+            .any(|fd| fs::read_link(fd.path()).is_ok_and(|file| file == lock_path))
             .then(|| Working {
                 pid: pid.to_owned(),
                 command: command.to_owned(),
@@ -138,21 +150,20 @@ impl Working {
     }
 }
 
-fn is_hung(status: &str) -> bool {
-    const KILLED: u64 = 1 << (Signal::SIGKILL as u64 - 1);
-    let mut fields = status.lines().filter_map(|line| line.split_once(':'));
-    fields.any(|(name, value)| match name {
+fn is_stopped_or_has_pending_kill(proc_status: &str) -> bool {
+    const SIGKILL_MASK: u64 = 1 << (Signal::SIGKILL as u64 - 1);
+    let mut status_fields = proc_status.lines().filter_map(|line| line.split_once(':'));
+    status_fields.any(|(name, value)| match name {
         "State" => value.trim_start().starts_with(['T', 't']),
-        "SigPnd" | "ShdPnd" => {
-            u64::from_str_radix(value.trim(), 16).is_ok_and(|set| set & KILLED != 0)
-        }
+        "SigPnd" | "ShdPnd" => u64::from_str_radix(value.trim(), 16)
+            .is_ok_and(|pending_signals| pending_signals & SIGKILL_MASK != 0),
         _ => false,
     })
 }
 
-/// The holder's own description. It is written directly after the lock was taken; until then the
-/// file is empty or names a dead process.
-fn holder(path: &Path) -> String {
+/// Returns the description that the lock's holder has written into the lock file. Waits briefly for
+/// it, because just after the lock was taken the file is still empty or names a dead process.
+fn describe_lock_holder(path: &Path) -> String {
     for _ in 0..40 {
         let text = bounded_read::read_to_string(path, Limit::STATE).unwrap_or_default();
         if decode(&text).is_some_and(|(pid, _)| Path::new("/proc").join(pid).exists()) {

@@ -1,7 +1,7 @@
-//! Maintenance: a node should serve nothing for a while.
+//! The record that a node is in maintenance, and must not serve any resource.
 //!
-//! It is stored on the node itself, beside its ledgers, and survives reboots: until it is ended, no
-//! resource is started there.
+//! The record is stored on the node itself, beside its ledgers, and survives reboots: until the
+//! maintenance is ended, no resource is started there.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::files::{make_dirs, read_json, write_json};
 
-const FILE: &str = "maintenance.json";
+const MAINTENANCE_FILE: &str = "maintenance.json";
 
 /// The record that a node is in maintenance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,9 +29,9 @@ impl Maintenance {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::State`] when it exists and cannot be read.
+    /// [`ErrorKind::State`] when the record exists and cannot be read.
     pub fn read(state_dir: &Path) -> Result<Option<Self>> {
-        read_json(&state_dir.join(FILE))
+        read_json(&state_dir.join(MAINTENANCE_FILE))
     }
 
     /// Enters maintenance, or leaves it if `reason` is `None`.
@@ -40,12 +40,12 @@ impl Maintenance {
     ///
     /// [`ErrorKind::State`].
     pub fn set(state_dir: &Path, reason: Option<&str>) -> Result<()> {
-        let path = state_dir.join(FILE);
+        let path = state_dir.join(MAINTENANCE_FILE);
         let Some(reason) = reason else {
             return match std::fs::remove_file(&path) {
                 Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                    let what = format!("{}: cannot be removed", path.display());
-                    Err(Error::io(ErrorKind::State, what, e))
+                    let message = format!("{}: cannot be removed", path.display());
+                    Err(Error::io(ErrorKind::State, message, e))
                 }
                 _ => Ok(()),
             };
@@ -75,7 +75,7 @@ mod tests {
         Maintenance::set(&state, None).unwrap();
         Maintenance::set(&state, None).unwrap();
         assert_eq!(Maintenance::read(&state).unwrap(), None);
-        std::fs::write(state.join(FILE), "{").unwrap();
+        std::fs::write(state.join(MAINTENANCE_FILE), "{").unwrap();
         assert!(Maintenance::read(&state).is_err());
     }
 }

@@ -71,15 +71,15 @@ impl Marker {
     pub(crate) fn write_and_lock(&self, dir: &Path) -> io::Result<MarkerLock> {
         files::make_dirs(dir, files::PRIVATE_DIR).map_err(io::Error::other)?;
         let path = dir.join(&self.resource);
-        let new = dir.join(format!(".{}.new", self.resource));
-        remove_if_exists(&new)?;
-        let file = files::create_new(&new).map_err(io::Error::other)?;
+        let temporary_path = dir.join(format!(".{}.new", self.resource));
+        remove_if_exists(&temporary_path)?;
+        let file = files::create_new(&temporary_path).map_err(io::Error::other)?;
         let mut file = Flock::lock(file, FlockArg::LockExclusiveNonblock)
             .map_err(|(_, errno)| io::Error::from(errno))?;
         file.write_all(&serde_json::to_vec(self).map_err(io::Error::other)?)?;
         // The file gets its final name only when it is complete and locked, so that the handler
         // never reads a partial marker.
-        fs::rename(&new, &path)?;
+        fs::rename(&temporary_path, &path)?;
         Ok(MarkerLock {
             file: Some(file),
             path,
@@ -148,10 +148,10 @@ pub fn holds(dir: &Path, resource: &OsStr, peer: Option<IpAddr>) -> Result<Marke
     match peer {
         Some(peer) if marker.off.values().flatten().any(|a| *a == peer) => {}
         Some(peer) => {
-            let nodes: Vec<_> = marker.off.keys().collect();
+            let powered_off_nodes: Vec<_> = marker.off.keys().collect();
             return Err(format!(
                 "the marker is about {}, not {peer}",
-                listed(&nodes)
+                listed(&powered_off_nodes)
             ));
         }
         None if marker.only_peer => {}
@@ -161,16 +161,17 @@ pub fn holds(dir: &Path, resource: &OsStr, peer: Option<IpAddr>) -> Result<Marke
     if boot_id != marker.boot_id {
         return Err("the marker is from an earlier boot".into());
     }
-    let now = since_boot().map_err(|e| format!("no clock: {e}"))?;
-    if now >= marker.until_ms {
+    let now_ms = since_boot().map_err(|e| format!("no clock: {e}"))?;
+    if now_ms >= marker.until_ms {
         return Err("the marker has expired".into());
     }
     // The lock alone does not prove that the takeover is alive: a killed process keeps its files
     // open while one of its threads hangs in the kernel. So the process's state is checked too.
-    let stat = bounded_read::read_to_string(format!("/proc/{}/stat", marker.pid), Limit::KERNEL)
-        .unwrap_or_default();
-    let state = stat.rsplit_once(") ").map(|(_, rest)| rest);
-    if state.is_none_or(|state| state.starts_with(['Z', 'X', 'x'])) {
+    let proc_stat =
+        bounded_read::read_to_string(format!("/proc/{}/stat", marker.pid), Limit::KERNEL)
+            .unwrap_or_default();
+    let process_state = proc_stat.rsplit_once(") ").map(|(_, rest)| rest);
+    if process_state.is_none_or(|state| state.starts_with(['Z', 'X', 'x'])) {
         return Err(format!("process {} has exited", marker.pid));
     }
     let epoch = read_ledger_epoch(&marker.ledger)?;

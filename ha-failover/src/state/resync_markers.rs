@@ -1,4 +1,4 @@
-//! Files in `/run` that stand for resyncs whose end is not confirmed yet.
+//! Marker files in `/run`, one for each resync whose end is not confirmed yet.
 //!
 //! The target of a resync can finish and become UpToDate while the source misses that end, still
 //! considers the target outdated, and continues alone. The target's marker must therefore stay
@@ -18,11 +18,11 @@ use std::time::{Duration, SystemTime};
 use node_ops::files;
 
 /// The runtime directory with the markers of unconfirmed resyncs.
-pub(crate) const DIR: &str = runtime_path!("unconfirmed");
+pub(crate) const UNCONFIRMED_RESYNC_DIR: &str = runtime_path!("unconfirmed");
 
 /// This node's part in a resync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Side {
+pub(crate) enum ResyncSide {
     /// This node received the resync, and needs the source's confirmation of its end.
     Target,
     /// This node sent the resync, and owes a confirmation to the peer with this address.
@@ -33,7 +33,7 @@ pub(crate) enum Side {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Marker {
     path: PathBuf,
-    pub(crate) side: Side,
+    pub(crate) side: ResyncSide,
     /// A random number that distinguishes this resync from earlier and later resyncs.
     pub(crate) nonce: u128,
 }
@@ -47,7 +47,7 @@ pub(crate) fn drbd_object_names(resource: &str, minors: impl Iterator<Item = u32
 
 impl Marker {
     pub(crate) fn create_for_resync_target(dir: &Path, object: &str) -> io::Result<()> {
-        Self::create(dir, object, Side::Target)
+        Self::create(dir, object, ResyncSide::Target)
     }
 
     pub(crate) fn create_for_resync_source(
@@ -55,25 +55,25 @@ impl Marker {
         object: &str,
         peer: Option<IpAddr>,
     ) -> io::Result<()> {
-        Self::create(dir, object, Side::Source(peer))
+        Self::create(dir, object, ResyncSide::Source(peer))
     }
 
     /// Creates a marker, then removes the earlier markers for the same object and side.
-    fn create(dir: &Path, object: &str, side: Side) -> io::Result<()> {
+    fn create(dir: &Path, object: &str, side: ResyncSide) -> io::Result<()> {
         if object.contains('/') {
             return Err(io::Error::other(format!(
                 "{object:?} is not a minor or resource"
             )));
         }
-        let earlier = Self::list(dir, &[object.to_owned()]);
+        let earlier_markers = Self::list(dir, &[object.to_owned()]);
         let mut nonce = [0; 16];
         File::open("/dev/urandom")?.read_exact(&mut nonce)?;
-        let word = match side {
-            Side::Target => "target".to_owned(),
-            Side::Source(peer) => peer.map_or("source".to_owned(), |ip| ip.to_string()),
+        let side_name = match side {
+            ResyncSide::Target => "target".to_owned(),
+            ResyncSide::Source(peer) => peer.map_or("source".to_owned(), |ip| ip.to_string()),
         };
         let path = dir.join(format!(
-            "{object}@{word}@{:032x}",
+            "{object}@{side_name}@{:032x}",
             u128::from_ne_bytes(nonce)
         ));
         // The modification time `UNIX_EPOCH` means that no process has seen the resync's end yet.
@@ -81,7 +81,7 @@ impl Marker {
             .and_then(|()| files::create_new(&path))
             .map_err(io::Error::other)?
             .set_modified(SystemTime::UNIX_EPOCH)?;
-        earlier
+        earlier_markers
             .iter()
             .filter(|m| m.side == side)
             .for_each(Marker::remove);
@@ -98,20 +98,20 @@ impl Marker {
         paths: impl IntoIterator<Item = &'a PathBuf>,
         objects: &[String],
     ) -> Vec<Self> {
-        let parse = |path: &PathBuf| {
+        let parse_marker = |path: &PathBuf| {
             let mut parts = path.file_name()?.to_str()?.rsplitn(3, '@');
             let (nonce, side, object) = (parts.next()?, parts.next()?, parts.next()?);
             objects.iter().find(|wanted| *wanted == object)?;
             Some(Marker {
                 path: path.clone(),
                 side: match side {
-                    "target" => Side::Target,
-                    peer => Side::Source(peer.parse().ok()),
+                    "target" => ResyncSide::Target,
+                    peer => ResyncSide::Source(peer.parse().ok()),
                 },
                 nonce: u128::from_str_radix(nonce, 16).ok()?,
             })
         };
-        paths.into_iter().filter_map(parse).collect()
+        paths.into_iter().filter_map(parse_marker).collect()
     }
 
     /// Returns the time since the resync ended, or `None` if the marker is gone. Call this only
@@ -119,8 +119,8 @@ impl Marker {
     /// modification time.
     pub(crate) fn time_since_resync_end(&self) -> Option<Duration> {
         let file = File::open(&self.path).ok()?;
-        let ended = file.metadata().and_then(|data| data.modified()).ok()?;
-        if ended == SystemTime::UNIX_EPOCH {
+        let ended_at = file.metadata().and_then(|data| data.modified()).ok()?;
+        if ended_at == SystemTime::UNIX_EPOCH {
             return file
                 .set_modified(SystemTime::now())
                 .ok()
@@ -128,7 +128,7 @@ impl Marker {
         }
         // If the clock was set back to before the resync's end, the end counts as long ago, so that
         // callers do not wait longer for the confirmation.
-        Some(ended.elapsed().unwrap_or(Duration::MAX))
+        Some(ended_at.elapsed().unwrap_or(Duration::MAX))
     }
 
     pub(crate) fn remove(&self) {
@@ -165,7 +165,7 @@ mod tests {
         let peer = "fd00::2".parse().ok();
         Marker::create_for_resync_source(dir.path(), "minor-1", peer).unwrap();
         assert!(list().contains(&second));
-        assert!(list().iter().any(|m| m.side == Side::Source(peer)));
+        assert!(list().iter().any(|m| m.side == ResyncSide::Source(peer)));
         assert!(Marker::create_for_resync_target(dir.path(), "../r0").is_err());
     }
 }

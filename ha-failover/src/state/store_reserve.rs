@@ -1,7 +1,9 @@
-//! Reserved space in a store, so that a full one can still be claimed, started and cleaned up.
+//! Reserves space in a store, so that a full store can still be claimed, started and cleaned up.
 //!
-//! A preallocated file reserves data space. Btrfs keeps extended attributes in its trees, so further files reserve
-//! metadata space. They are released one at a time, because a container may use up what was released.
+//! The reserve consists of files, called pieces. A preallocated file reserves data space. Btrfs
+//! keeps extended attributes in its metadata trees, so further files with such attributes reserve
+//! metadata space. The pieces are released one at a time, because a container may use up what was
+//! released.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,92 +13,112 @@ use confined_fs::Dir;
 use nix::sys::statvfs::statvfs;
 use node_ops::files;
 
-const FILE: &str = "room-for-the-next-owner";
-const DATA: i64 = 256 << 10;
-const PIECE: u64 = 1 << 20;
-const MOST_PIECES: u64 = 16;
-/// It fits into the smallest tree node.
-const ATTRIBUTE: usize = 3800;
+const RESERVE_FILE_NAME: &str = "room-for-the-next-owner";
+const DATA_RESERVE_BYTES: i64 = 256 << 10;
+const METADATA_PIECE_BYTES: u64 = 1 << 20;
+const MAX_METADATA_PIECES: u64 = 16;
+/// The size of each extended attribute that reserves metadata space. An attribute of this size fits
+/// into the smallest Btrfs tree node, of 4 KiB.
+const XATTR_VALUE_BYTES: usize = 3800;
 
-/// Piece 0 is the data space.
-fn piece(dir: &Path, number: u64) -> PathBuf {
+/// Returns the path of one file of the reserve. Piece 0 reserves data space, and the others reserve
+/// metadata space.
+fn piece_path(dir: &Path, number: u64) -> PathBuf {
     match number {
-        0 => dir.join(FILE),
-        _ => dir.join(format!("{FILE}.{number}")),
+        0 => dir.join(RESERVE_FILE_NAME),
+        _ => dir.join(format!("{RESERVE_FILE_NAME}.{number}")),
     }
 }
 
-/// The file system's size and free space. Btrfs reports none as free when its metadata is full.
-fn space(dir: &Path) -> io::Result<(u64, u64)> {
+/// Returns the file system's size and free space. Btrfs reports no free space when its metadata is
+/// full.
+fn total_and_free_bytes(dir: &Path) -> io::Result<(u64, u64)> {
     let stat = statvfs(dir)?;
-    let bytes = |blocks| {
+    let blocks_to_bytes = |blocks| {
         u64::try_from(u128::from(blocks) * u128::from(stat.fragment_size())).unwrap_or(u64::MAX)
     };
-    Ok((bytes(stat.blocks()), bytes(stat.blocks_available())))
+    Ok((
+        blocks_to_bytes(stat.blocks()),
+        blocks_to_bytes(stat.blocks_available()),
+    ))
 }
 
-/// Takes what is missing of the reserve in `dir`, as far as there is ample space.
-pub(crate) fn keep(dir: &Path) -> io::Result<()> {
-    let fill = |number, with: &dyn Fn(&File, &Path) -> io::Result<()>| {
-        let path = piece(dir, number);
+/// Creates the missing files of the space reserve in `dir`. Metadata space is reserved only on
+/// Btrfs, and only while there is ample free space.
+pub(crate) fn replenish(dir: &Path) -> io::Result<()> {
+    let create_piece_if_missing = |number, allocate: &dyn Fn(&File, &Path) -> io::Result<()>| {
+        let path = piece_path(dir, number);
         if path.exists() {
             return Ok(());
         }
         let file = files::create_new(&path).map_err(io::Error::other)?;
-        with(&file, &path).inspect_err(|_| drop(fs::remove_file(&path)))
+        allocate(&file, &path).inspect_err(|_| drop(fs::remove_file(&path)))
     };
-    let (size, free) = space(dir)?;
-    fill(0, &|file, _| {
-        Ok(nix::fcntl::posix_fallocate(file, 0, DATA)?)
+    let (total_bytes, free_bytes) = total_and_free_bytes(dir)?;
+    create_piece_if_missing(0, &|file, _| {
+        Ok(nix::fcntl::posix_fallocate(file, 0, DATA_RESERVE_BYTES)?)
     })?;
-    let pieces = (size / 32).div_ceil(PIECE).min(MOST_PIECES);
-    if free < 8 * pieces * PIECE
+    let piece_count = (total_bytes / 32)
+        .div_ceil(METADATA_PIECE_BYTES)
+        .min(MAX_METADATA_PIECES);
+    if free_bytes < 8 * piece_count * METADATA_PIECE_BYTES
         || !nix::sys::statfs::statfs(dir)?
             .filesystem_type()
             .eq(&nix::sys::statfs::BTRFS_SUPER_MAGIC)
     {
         return Ok(());
     }
-    (1..=pieces).try_for_each(|number| {
-        fill(number, &|_, path| {
+    (1..=piece_count).try_for_each(|number| {
+        create_piece_if_missing(number, &|_, path| {
             let inode = Dir::open(dir)?.inode(path.file_name().unwrap_or_default())?;
-            let mut names = (0..PIECE / ATTRIBUTE as u64).map(|n| format!("user.{n}"));
-            Ok(names.try_for_each(|name| inode.set_xattr(name, &[0; ATTRIBUTE]))?)
+            let mut xattr_names =
+                (0..METADATA_PIECE_BYTES / XATTR_VALUE_BYTES as u64).map(|n| format!("user.{n}"));
+            Ok(xattr_names.try_for_each(|name| inode.set_xattr(name, &[0; XATTR_VALUE_BYTES]))?)
         })
     })
 }
 
-/// Frees one piece. Returns whether there was one.
-pub(crate) fn release(dir: &Path) -> bool {
-    (0..=MOST_PIECES).any(|number| release_piece(dir, number))
+/// Deletes one file of the space reserve. Returns whether there was one to delete.
+pub(crate) fn release_one_piece(dir: &Path) -> bool {
+    (0..=MAX_METADATA_PIECES).any(|number| remove_piece_file(dir, number))
 }
 
-fn release_piece(dir: &Path, number: u64) -> bool {
-    let released = fs::remove_file(piece(dir, number)).is_ok();
-    if released {
-        // Btrfs reuses the space only after a commit.
+fn remove_piece_file(dir: &Path, number: u64) -> bool {
+    let was_removed = fs::remove_file(piece_path(dir, number)).is_ok();
+    if was_removed {
+        // The file system is synced, because Btrfs reuses freed space only after a commit.
         let _ = File::open(dir).map(nix::unistd::syncfs);
     }
-    released
+    was_removed
 }
 
-/// Frees pieces until a file can be created, and `renamed` too, which needs more. Does nothing unless the store is
+/// Releases reserved metadata space until a file can be created in `dir`. With `needs_rename`,
+/// renaming that file must succeed too, which needs more space. Does nothing unless the store is
 /// nearly full.
-pub(crate) fn make_room(dir: &Path, renamed: bool) {
-    // Containers start in parallel.
-    let test = format!("{FILE}.test-{}", nix::unistd::gettid());
-    let (first, second) = (dir.join(&test), dir.join(test + "-renamed"));
-    let is_full = || {
-        let errno = match files::create_new(&first) {
-            Ok(_) if renamed => fs::rename(&first, &second)
+pub(crate) fn release_until_file_fits(dir: &Path, needs_rename: bool) {
+    // The probe file's name contains the thread id, because containers start in parallel and each
+    // start probes for space.
+    let probe_name = format!("{RESERVE_FILE_NAME}.test-{}", nix::unistd::gettid());
+    let (probe_path, renamed_probe_path) =
+        (dir.join(&probe_name), dir.join(probe_name + "-renamed"));
+    let probe_finds_no_space = || {
+        let errno = match files::create_new(&probe_path) {
+            Ok(_) if needs_rename => fs::rename(&probe_path, &renamed_probe_path)
                 .err()
                 .and_then(|e| e.raw_os_error()),
             created => created.err().and_then(|e| e.raw_os_error()),
         };
-        let _ = (fs::remove_file(&first), fs::remove_file(&second));
+        let _ = (
+            fs::remove_file(&probe_path),
+            fs::remove_file(&renamed_probe_path),
+        );
         errno == Some(libc::ENOSPC)
     };
-    if space(dir).is_ok_and(|(_, free)| free < MOST_PIECES * PIECE) {
-        while is_full() && (1..=MOST_PIECES).any(|number| release_piece(dir, number)) {}
+    if total_and_free_bytes(dir)
+        .is_ok_and(|(_, free_bytes)| free_bytes < MAX_METADATA_PIECES * METADATA_PIECE_BYTES)
+    {
+        while probe_finds_no_space()
+            && (1..=MAX_METADATA_PIECES).any(|number| remove_piece_file(dir, number))
+        {}
     }
 }

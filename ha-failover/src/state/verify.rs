@@ -45,9 +45,9 @@ pub fn found(dir: &Path, resource: &str, peer: Option<IpAddr>, when: &str) -> no
 /// Whether a difference from `peer` was already recorded within the last hour.
 #[must_use]
 pub fn is_recent(dir: &Path, resource: &str, peer: Option<IpAddr>) -> bool {
-    let recorded =
+    let recorded_at =
         fs::metadata(dir.join(resource).join(record_file_name(peer))).and_then(|m| m.modified());
-    recorded.is_ok_and(|at| at.elapsed().is_ok_and(|age| age.as_secs() < 3600))
+    recorded_at.is_ok_and(|at| at.elapsed().is_ok_and(|age| age.as_secs() < 3600))
 }
 
 /// Deletes the record of a difference from `peer`, because a resync between the two nodes is

@@ -302,12 +302,16 @@ fn running_command_is_not_reported_as_interrupted() {
 fn command_counts_as_running_only_while_its_process_has_the_lock_file_open() {
     let dir = tempfile::tempdir().unwrap();
     let lock = dir.path().join("lock");
-    assert_eq!(Working::on(dir.path()), None);
+    assert_eq!(Working::find_lock_holder(dir.path()), None);
     let me = std::process::id();
     fs::write(&lock, format!("process {me}: release r0\n")).unwrap();
-    assert_eq!(Working::on(dir.path()), None, "written, and let go since");
+    assert_eq!(
+        Working::find_lock_holder(dir.path()),
+        None,
+        "written, and let go since"
+    );
     let held = fs::File::open(&lock).unwrap();
-    let working = Working::on(dir.path()).unwrap();
+    let working = Working::find_lock_holder(dir.path()).unwrap();
     assert_eq!(working.command, "release r0");
     let mut mine = open("release", None);
     assert!(!working.runs(&mine));
@@ -315,7 +319,7 @@ fn command_counts_as_running_only_while_its_process_has_the_lock_file_open() {
     assert!(working.runs(&mine));
     drop(held);
     fs::write(&lock, "process 0: release r0\n").unwrap();
-    assert_eq!(Working::on(dir.path()), None);
+    assert_eq!(Working::find_lock_holder(dir.path()), None);
 }
 
 #[test]

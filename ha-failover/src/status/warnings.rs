@@ -128,11 +128,11 @@ pub(super) fn warnings(
     let backups = facts
         .backups
         .iter()
-        .filter_map(|job| job.warning(name, &resource.mount, node));
+        .filter_map(|job| job.status_warning(name, &resource.mount, node));
     let containers = facts
         .container_backups
         .iter()
-        .filter_map(|it| it.warning(name, node));
+        .filter_map(|it| it.status_warning(name, node));
     all.extend(backups.chain(containers).map(Problem::untyped));
     all
 }

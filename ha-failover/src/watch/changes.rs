@@ -78,7 +78,7 @@ fn fingerprint(cluster: &Cluster) -> u64 {
     let locks = placement
         .resources
         .iter()
-        .map(|r| Lock::path(&local.state_dir.join(&r.name)));
+        .map(|r| Lock::file_path(&local.state_dir.join(&r.name)));
     let files = [cluster.path(), &local.drbd_conf, &local.state_dir].map(Path::to_owned);
     for path in locks.chain(files) {
         let stamp = fs::metadata(path).map(|m| (m.ino(), m.ctime(), m.ctime_nsec()));

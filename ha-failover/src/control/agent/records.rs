@@ -9,7 +9,7 @@ use crate::control::cluster::Cluster;
 use crate::model::facts::{Drbd, Role};
 use crate::model::ownership;
 use crate::node::Node;
-use crate::state::arbiter::NOTED;
+use crate::state::arbiter::ARBITER_RECORD_FILE;
 use crate::state::ledger::{Ledger, StateDir};
 
 /// Switches a resource to manual failover on this node.
@@ -37,7 +37,7 @@ pub fn enter_manual_mode(node: &Node, has_all: Option<bool>) -> Result<()> {
         None if !is_current && !primary => node.note_outdated(None)?,
         _ => {}
     }
-    let noted = node.state_path().join(NOTED);
+    let noted = node.state_path().join(ARBITER_RECORD_FILE);
     match std::fs::remove_file(&noted) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => {
             let message = format!("{} cannot be removed", noted.display());

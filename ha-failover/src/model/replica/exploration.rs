@@ -1,5 +1,6 @@
-//! Explores the standings and the guards exhaustively, against a model of two nodes under DRBD
-//! 8.4's generation rules. No reachable state may be a [`Violation`].
+//! Explores every reachable state of a model of two nodes under DRBD 8.4's generation rules, to
+//! test the standing of a replica and the guards that refuse a resync. No reachable state may be a
+//! [`Violation`].
 //!
 //! Either node can lose power, and the link can fail, between any two steps and any number of
 //! times. A history has at most one bad block and one declared takeover. Fencing is
@@ -19,7 +20,7 @@ use drbd::Generations;
 /// exploration can find violations.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rules {
-    Current,
+    CurrentRelease,
     /// The rules of release 0.2.2: a node neither knows nor records that it is ahead of its peer,
     /// and every clean scrub lifts a verdict of damage.
     Release022,
@@ -41,7 +42,7 @@ struct Node {
     /// The node has stopped trying to connect (StandAlone).
     is_standalone: bool,
     /// The node lost power as Primary, and has not been resynced since.
-    has_crashed: bool,
+    crashed_as_primary: bool,
     disk: Disk,
     /// DRBD knows that the peer's disk is Outdated or Inconsistent.
     peer_is_outdated: bool,
@@ -59,7 +60,7 @@ struct Node {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Link {
-    Apart,
+    Disconnected,
     /// A resync is running. Its target may have finished without the source knowing that yet.
     Resync {
         source: usize,
@@ -111,14 +112,14 @@ enum Step {
 
 impl Step {
     fn all() -> Vec<Step> {
-        let mut all = vec![
+        let mut steps = vec![
             Step::LinkLoss,
             Step::Connect,
             Step::TargetFinishes,
             Step::SourceFinishes,
         ];
         for n in 0..2 {
-            all.extend([
+            steps.extend([
                 Step::Write(n),
                 Step::PowerLoss(n),
                 Step::FindBadBlock(n, BadBlockKind::Checksummed),
@@ -134,7 +135,7 @@ impl Step {
                 Step::ResolveSplitBrain { victim: n },
             ]);
         }
-        all
+        steps
     }
 
     /// Whether the step may be part of a recovery: it happens by itself or is a command that the
@@ -171,12 +172,12 @@ enum Violation {
 
 impl World {
     fn healthy() -> Self {
-        let node = |is_active| Node {
+        let healthy_node = |is_active| Node {
             is_on: true,
             is_primary: is_active,
             is_suspended: false,
             is_standalone: false,
-            has_crashed: false,
+            crashed_as_primary: false,
             disk: Disk::UpToDate,
             peer_is_outdated: false,
             generations: Generations::IN_SYNC,
@@ -189,7 +190,7 @@ impl World {
             guards: Guards::default(),
         };
         World {
-            nodes: [node(true), node(false)],
+            nodes: [healthy_node(true), healthy_node(false)],
             link: Link::InSync,
             has_lost_writes: false,
             has_declared_takeover: false,
@@ -199,46 +200,48 @@ impl World {
         }
     }
 
-    fn serves(&self, n: usize) -> bool {
+    fn is_serving(&self, n: usize) -> bool {
         let node = &self.nodes[n];
         node.is_on && node.is_primary && !node.is_suspended
     }
 
     fn standing(&self, n: usize, rules: Rules) -> Standing<'static> {
         let node = &self.nodes[n];
-        let may_lead = rules == Rules::Current && self.link == Link::Apart;
-        let observed = StandingInputs {
+        let may_be_ahead = rules == Rules::CurrentRelease && self.link == Link::Disconnected;
+        let standing_inputs = StandingInputs {
             disk: node.disk,
             epoch: 0,
             outdated_by_record: None,
             etcd_record_unread: false,
             resync_unconfirmed: node.resync_unconfirmed,
-            split_brain: node.split_brain || node.guards.lead == UnreplicatedWrites::Diverged,
-            served_alone: may_lead && node.is_owner && node.generations.has_own_generation(),
-            refused_as_source: may_lead && node.has_refused_to_be_sync_source(),
+            split_brain: node.split_brain
+                || node.guards.unreplicated_writes == UnreplicatedWrites::Diverged,
+            served_alone: may_be_ahead && node.is_owner && node.generations.has_own_generation(),
+            refused_as_source: may_be_ahead && node.has_refused_to_be_sync_source(),
             was_current: node.was_current,
             peer_waits_for_fencing: true,
         };
-        observed.standing()
+        standing_inputs.standing()
     }
 
-    /// Updates node `n`'s records of a lead and of damage with `evidence`, and returns whether the
-    /// node refuses the resync that is about to start.
-    fn update_resync_guards(&mut self, n: usize, evidence: GuardEvent, rules: Rules) -> bool {
-        if rules == Rules::Release022 && evidence == GuardEvent::UnreplicatedWrites {
+    /// Applies `event` to node `n`'s records of unreplicated writes and of damage, and returns
+    /// whether the node refuses the resync that is about to start.
+    fn update_resync_guards(&mut self, n: usize, event: GuardEvent, rules: Rules) -> bool {
+        if rules == Rules::Release022 && event == GuardEvent::UnreplicatedWrites {
             return false;
         }
-        let transition = self.nodes[n].guards.after(evidence);
-        self.nodes[n].guards = transition.next;
+        let transition = self.nodes[n].guards.transition_on(event);
+        self.nodes[n].guards = transition.new_guards;
         transition.refuses_resync
     }
 
     fn violation(&self) -> Option<Violation> {
         let [one, other] = &self.nodes;
-        let is_stale = |n: usize| self.serves(n) && self.nodes[1 - n].has_unreplicated_writes;
+        let serves_stale_data =
+            |n: usize| self.is_serving(n) && self.nodes[1 - n].has_unreplicated_writes;
         if self.has_lost_writes {
             Some(Violation::WriteOverwritten)
-        } else if !self.has_declared_takeover && (0..2).any(is_stale) {
+        } else if !self.has_declared_takeover && (0..2).any(serves_stale_data) {
             Some(Violation::ServesStaleData)
         } else if one.has_bad_block && other.has_bad_block && !self.loss_of_good_block_is_accepted {
             Some(Violation::GoodBlockOverwritten)
@@ -259,7 +262,8 @@ impl World {
 /// The graph of all states ("worlds") that the modelled cluster can reach.
 struct Exploration {
     rules: Rules,
-    /// Each world, with the index of the world and the step from which it was first reached.
+    /// Each reachable world, with the index of its predecessor and the step by which it was first
+    /// reached. The initial world has no predecessor.
     worlds: Vec<(World, Option<(usize, Step)>)>,
     /// For each world, the recovery steps that lead to it, each with the index of the world in
     /// which the step starts.
@@ -267,81 +271,86 @@ struct Exploration {
 }
 
 impl Exploration {
-    fn run(rules: Rules) -> Self {
+    fn explore_all_worlds(rules: Rules) -> Self {
         let mut exploration = Exploration {
             rules,
             worlds: vec![(World::healthy(), None)],
             recovery_steps_into: vec![Vec::new()],
         };
-        let mut index_of = HashMap::from([(World::healthy(), 0)]);
-        let (steps, mut from) = (Step::all(), 0);
-        while let Some(&(world, _)) = exploration.worlds.get(from) {
+        let mut index_of_world = HashMap::from([(World::healthy(), 0)]);
+        let (steps, mut from_index) = (Step::all(), 0);
+        while let Some(&(world, _)) = exploration.worlds.get(from_index) {
             for &step in steps.iter().filter(|_| world.violation().is_none()) {
                 let Some(next) = world.after_step(step, rules) else {
                     continue;
                 };
-                let to = *index_of.entry(next).or_insert_with(|| {
-                    exploration.worlds.push((next, Some((from, step))));
+                let to_index = *index_of_world.entry(next).or_insert_with(|| {
+                    exploration.worlds.push((next, Some((from_index, step))));
                     exploration.recovery_steps_into.push(Vec::new());
                     exploration.worlds.len() - 1
                 });
                 if step.is_recovery_step() {
-                    exploration.recovery_steps_into[to].push((from, step));
+                    exploration.recovery_steps_into[to_index].push((from_index, step));
                 }
             }
-            from += 1;
+            from_index += 1;
         }
         exploration
     }
 
-    /// Returns, for each world, whether the `allowed` recovery steps lead from it to a world for
-    /// which `is_goal` holds.
+    /// Returns, for each world, whether recovery steps that pass `is_step_allowed` lead from it to
+    /// a world for which `is_goal` holds.
     fn worlds_that_can_reach(
         &self,
         is_goal: impl Fn(&World) -> bool,
-        allowed: impl Fn(Step) -> bool,
+        is_step_allowed: impl Fn(Step) -> bool,
     ) -> Vec<bool> {
-        let mut reaches = Vec::from_iter(self.worlds.iter().map(|(world, _)| is_goal(world)));
-        let mut queue = VecDeque::from_iter((0..reaches.len()).filter(|&at| reaches[at]));
+        let mut reaches_goal = Vec::from_iter(self.worlds.iter().map(|(world, _)| is_goal(world)));
+        let mut queue = VecDeque::from_iter((0..reaches_goal.len()).filter(|&at| reaches_goal[at]));
         while let Some(to) = queue.pop_front() {
             for &(from, step) in &self.recovery_steps_into[to] {
-                if allowed(step) && !std::mem::replace(&mut reaches[from], true) {
+                if is_step_allowed(step) && !std::mem::replace(&mut reaches_goal[from], true) {
                     queue.push_back(from);
                 }
             }
         }
-        reaches
+        reaches_goal
     }
 
     /// Returns each kind of violation that occurs, with its shortest history.
     fn violations(&self) -> Vec<(Violation, Vec<Step>)> {
-        let recovers =
-            self.worlds_that_can_reach(|world| (0..2).any(|n| world.serves(n)), |_| true);
-        let starts_alone = [0, 1].map(|n| {
-            self.worlds_that_can_reach(|world| world.serves(n), |step| step != Step::Boot(1 - n))
+        let can_recover_service =
+            self.worlds_that_can_reach(|world| (0..2).any(|n| world.is_serving(n)), |_| true);
+        let can_start_alone = [0, 1].map(|n| {
+            self.worlds_that_can_reach(
+                |world| world.is_serving(n),
+                |step| step != Step::Boot(1 - n),
+            )
         });
-        let mut kinds = BTreeSet::new();
-        let found = self
-            .worlds
-            .iter()
-            .enumerate()
-            .filter_map(|(at, (world, _))| {
-                let is_stranded = world.lone_survivor().is_some_and(|n| !starts_alone[n][at]);
-                let violation = (world.violation())
-                    .or((!recovers[at]).then_some(Violation::NoService))
-                    .or(is_stranded.then_some(Violation::SurvivorCannotStart))?;
-                kinds
-                    .insert(violation)
-                    .then(|| (violation, self.steps_leading_to(at)))
-            });
-        found.collect()
+        let mut reported_kinds = BTreeSet::new();
+        let first_violations =
+            self.worlds
+                .iter()
+                .enumerate()
+                .filter_map(|(world_index, (world, _))| {
+                    let survivor_cannot_start = world
+                        .lone_survivor()
+                        .is_some_and(|n| !can_start_alone[n][world_index]);
+                    let violation = (world.violation())
+                        .or((!can_recover_service[world_index]).then_some(Violation::NoService))
+                        .or(survivor_cannot_start.then_some(Violation::SurvivorCannotStart))?;
+                    reported_kinds
+                        .insert(violation)
+                        .then(|| (violation, self.steps_leading_to(world_index)))
+                });
+        first_violations.collect()
     }
 
-    fn steps_leading_to(&self, mut at: usize) -> Vec<Step> {
+    fn steps_leading_to(&self, mut world_index: usize) -> Vec<Step> {
         let mut steps = Vec::new();
-        while let Some((from, step)) = self.worlds[at].1 {
+        while let Some((from, step)) = self.worlds[world_index].1 {
             steps.insert(0, step);
-            at = from;
+            world_index = from;
         }
         steps
     }
@@ -354,38 +363,38 @@ impl Exploration {
 
 #[test]
 fn no_history_overwrites_data_without_consent_or_ends_without_service() {
-    let all = Exploration::run(Rules::Current);
-    assert_eq!(all.violations(), []);
+    let exploration = Exploration::explore_all_worlds(Rules::CurrentRelease);
+    assert_eq!(exploration.violations(), []);
     for step in Step::all() {
-        assert!(all.allows_step(step), "no history has {step:?}");
+        assert!(exploration.allows_step(step), "no history has {step:?}");
     }
 }
 
 #[test]
 fn exploration_finds_data_loss_and_stranded_nodes_with_the_rules_of_0_2_2() {
-    let found = Exploration::run(Rules::Release022).violations();
-    let history = |kind| {
-        &found
+    let violations = Exploration::explore_all_worlds(Rules::Release022).violations();
+    let history_of = |kind| {
+        &violations
             .iter()
             .find(|(it, _)| *it == kind)
             .expect("a violation of each kind")
             .1
     };
-    let has = |kind, wanted: fn(&Step) -> bool| history(kind).iter().any(wanted);
-    assert!(has(Violation::GoodBlockOverwritten, |step| matches!(
-        step,
-        Step::FindBadBlock(_, BadBlockKind::WithoutChecksum)
-    )));
-    assert!(has(Violation::NoService, |step| matches!(
+    let history_has_step = |kind, wanted: fn(&Step) -> bool| history_of(kind).iter().any(wanted);
+    assert!(history_has_step(
+        Violation::GoodBlockOverwritten,
+        |step| matches!(step, Step::FindBadBlock(_, BadBlockKind::WithoutChecksum))
+    ));
+    assert!(history_has_step(Violation::NoService, |step| matches!(
         step,
         Step::FindBadBlock(..)
     )));
-    assert!(has(Violation::WriteOverwritten, |step| matches!(
-        step,
-        Step::DeclaredTakeover(_)
-    )));
-    assert!(has(Violation::SurvivorCannotStart, |step| matches!(
-        step,
-        Step::Takeover(_)
-    )));
+    assert!(history_has_step(
+        Violation::WriteOverwritten,
+        |step| matches!(step, Step::DeclaredTakeover(_))
+    ));
+    assert!(history_has_step(
+        Violation::SurvivorCannotStart,
+        |step| matches!(step, Step::Takeover(_))
+    ));
 }

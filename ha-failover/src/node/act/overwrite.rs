@@ -20,7 +20,7 @@ impl Node {
             result.peers.contains(&self.name)
                 && !result.resynced.contains(&self.name)
                 && !result.differences.is_unused()
-                && !result.damage.explains(&result.differences)
+                && !result.damage.explains_differences(&result.differences)
         };
         let was_active = self
             .ledger()
@@ -29,7 +29,7 @@ impl Node {
         {
             // Marks that the store's record does not account for come from a later verify.
             let accounts_for_all = |blocks: &Affected| blocks.bytes.div_ceil(1024) >= marked_kib;
-            let blocks = verify.open_differences().filter(accounts_for_all);
+            let blocks = verify.unresolved_differences().filter(accounts_for_all);
             // The service matters more, and `status` reports an unusable state directory.
             let _ = self.record_damage(&Damage::new(DamageReason::TookOver, blocks));
         }

@@ -43,7 +43,7 @@ impl Node {
     }
 
     pub(crate) fn running_check(&self) -> Option<Working> {
-        Working::on(&self.checks_dir())
+        Working::find_lock_holder(&self.checks_dir())
     }
 
     pub(super) fn check_is_cancelled(&self) -> bool {

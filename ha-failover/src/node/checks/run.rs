@@ -48,7 +48,7 @@ impl<'a> Run<'a> {
         node.ensure_mounted()
             .map_err(|failure| Error::new(ErrorKind::Observe, failure.message))?;
         // A check runs regularly, also on a store that never changes its node.
-        let _ = node.tidy(|| store_reserve::keep(&mount.join(STORE_DIR)));
+        let _ = node.tidy(|| store_reserve::replenish(&mount.join(STORE_DIR)));
         Ok(Run {
             node,
             store,
@@ -125,7 +125,9 @@ impl<'a> Run<'a> {
 
     pub(super) fn resume_position(&self, kind: CheckKind, scope: &str) -> u64 {
         let checkpoint = CheckRecord::read(&self.node.resource.mount, kind).checkpoint;
-        checkpoint.and_then(|c| c.position_in(scope)).unwrap_or(0)
+        checkpoint
+            .and_then(|c| c.resume_position_for(scope))
+            .unwrap_or(0)
     }
 
     pub(super) fn checkpoint(&mut self, kind: CheckKind, scope: &str, position: u64) {

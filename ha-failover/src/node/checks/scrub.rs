@@ -27,7 +27,8 @@ pub(crate) fn scrub(run: &mut Run<'_>, repair: bool) -> Result<Option<CheckResul
     let Some(result) = scrub_from(run, position, repair)? else {
         return Ok(None);
     };
-    let known = || CheckRecord::read(&node.resource.mount, CheckKind::Verify).open_differences();
+    let known =
+        || CheckRecord::read(&node.resource.mount, CheckKind::Verify).unresolved_differences();
     let verdict = node.damage().map(|verdict| match verdict.reason {
         // Release 0.2.2 left the blocks in the store's record.
         DamageReason::Unknown => Damage {

@@ -18,7 +18,7 @@ use crate::model::facts::{Disk, Role};
 use crate::node::armed::bind_shared;
 use crate::node::drbd::{facts, role};
 use crate::node::timed_call::OPERATION_DUMP_TIMEOUT;
-use crate::state::resync_markers::{DIR, Marker, Side, drbd_object_names};
+use crate::state::resync_markers::{Marker, ResyncSide, UNCONFIRMED_RESYNC_DIR, drbd_object_names};
 
 /// The shortest and the longest time between two rounds.
 const PAUSE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
@@ -102,7 +102,7 @@ impl Exchange {
                 .then_some((name, objects))
         });
         Ok(found.map(|(resource, objects)| Exchange {
-            own: Marker::list(&runtime::resolve(DIR), &objects),
+            own: Marker::list(&runtime::resolve(UNCONFIRMED_RESYNC_DIR), &objects),
             drbd,
             resource,
             objects,
@@ -117,7 +117,7 @@ impl Exchange {
     }
 
     pub(super) fn is_target(&self) -> bool {
-        self.own.iter().any(|m| m.side == Side::Target)
+        self.own.iter().any(|m| m.side == ResyncSide::Target)
     }
 
     /// Handles what has arrived, asks what is open, and waits a moment for more.
@@ -138,14 +138,14 @@ impl Exchange {
         }
         let obsolete = |marker: &&Marker| match marker.side {
             _ if drbd.fencing.is_some() && !drbd.freezes() => true,
-            Side::Target => drbd.role == Role::Primary,
-            Side::Source(_) => self.connected_since.elapsed() > LISTEN_FOR,
+            ResyncSide::Target => drbd.role == Role::Primary,
+            ResyncSide::Source(_) => self.connected_since.elapsed() > LISTEN_FOR,
         };
         self.own.iter().filter(obsolete).for_each(Marker::remove);
 
         let mut open: Vec<_> = markers
             .iter()
-            .filter(|m| m.side == Side::Target)
+            .filter(|m| m.side == ResyncSide::Target)
             .cloned()
             .collect();
         let mut asked = false;
@@ -183,7 +183,7 @@ impl Exchange {
         }
 
         let left = self.markers();
-        if self.is_target() && left.iter().all(|m| m.side != Side::Target) {
+        if self.is_target() && left.iter().all(|m| m.side != ResyncSide::Target) {
             self.sockets
                 .keys()
                 .for_each(|ends| self.send(*ends, Message::Finished));
@@ -201,7 +201,7 @@ impl Exchange {
     }
 
     fn markers(&self) -> Vec<Marker> {
-        Marker::list(&runtime::resolve(DIR), &self.objects)
+        Marker::list(&runtime::resolve(UNCONFIRMED_RESYNC_DIR), &self.objects)
     }
 
     /// Opens the socket of a path. After a failure, the next round tries again.
@@ -265,7 +265,7 @@ fn paths(connection: &Connection) -> impl Iterator<Item = Ends> {
 
 fn is_owed_to(marker: &Marker, connection: &Connection) -> bool {
     let is_peer = |ip| paths(connection).any(|(_, remote)| remote.ip() == ip);
-    matches!(marker.side, Side::Source(peer) if peer.is_none_or(is_peer))
+    matches!(marker.side, ResyncSide::Source(peer) if peer.is_none_or(is_peer))
 }
 
 /// Whether this node's kernel takes all disks of a peer for UpToDate, and so would fence it.

@@ -49,7 +49,7 @@ impl Node {
             loop {
                 let marked = mark(self.stop_markers());
                 if !is_full(&marked)
-                    || !store_reserve::release(&self.resource.mount.join(STORE_DIR))
+                    || !store_reserve::release_one_piece(&self.resource.mount.join(STORE_DIR))
                 {
                     break marked;
                 }

@@ -17,7 +17,7 @@ impl<'a> Planner<'a> {
             .disks
             .values()
             .any(|disk| matches!(disk, BackingDisk::Blank));
-        let bring_up = self.remedy_on_this_node(if has_blank_disk {
+        let bring_up_command = self.remedy_on_this_node(if has_blank_disk {
             Run::Prepare
         } else {
             Run::Up
@@ -27,7 +27,7 @@ impl<'a> Planner<'a> {
                 Code::ModuleNotLoaded,
                 "module drbd",
                 "the DRBD module is not loaded",
-                advice!("run {}; it loads the module", bring_up),
+                advice!("run {}; it loads the module", bring_up_command),
             );
             return None;
         }
@@ -35,16 +35,18 @@ impl<'a> Planner<'a> {
             Some(drbd) => {
                 // A Secondary has no writes that could wait for a quorum.
                 let writes_would_hang = drbd.role == Role::Primary || !drbd.lacks_quorum();
-                if let Some(by) = drbd.suspended.as_ref().filter(|_| writes_would_hang) {
-                    let peer = match &drbd.apart()[..] {
+                if let Some(suspension_cause) =
+                    drbd.suspended.as_ref().filter(|_| writes_would_hang)
+                {
+                    let peer_names = match &drbd.apart()[..] {
                         [] => self.peer_names_text(),
-                        apart => listed(apart),
+                        disconnected_nodes => listed(disconnected_nodes),
                     };
                     let remedy = if drbd.suspended_for_fencing {
                         format!(
-                            "restore {peer} or the link, and I/O resumes; if {peer} is off, \
+                            "restore {peer_names} or the link, and I/O resumes; if {peer_names} is off, \
                              `failover takeover {name}` here confirms that and resumes I/O; \
-                             if {peer} is already active, or this node must stop anyway: \
+                             if {peer_names} is already active, or this node must stop anyway: \
                              `failover stop {name} --fail-held-writes \"who: why\"`"
                         )
                     } else {
@@ -53,7 +55,7 @@ impl<'a> Planner<'a> {
                     self.add_error(
                         Code::IoSuspended,
                         &name,
-                        format!("its I/O is suspended ({by}): writes would hang"),
+                        format!("its I/O is suspended ({suspension_cause}): writes would hang"),
                         remedy,
                     );
                 }
@@ -65,7 +67,7 @@ impl<'a> Planner<'a> {
                         Code::ResourceDown,
                         &name,
                         "not configured in the kernel",
-                        advice!("run {}", bring_up),
+                        advice!("run {}", bring_up_command),
                     );
                 }
                 None
@@ -75,25 +77,25 @@ impl<'a> Planner<'a> {
 
     /// Refuses the request unless all other replicas are connected.
     pub(in crate::planner) fn check_all_connected(&mut self, drbd: &Drbd) {
-        let others = self.other_replica_nodes();
-        self.check_connected_to(drbd, &others);
+        let peers = self.other_replica_nodes();
+        self.check_connected_to(drbd, &peers);
     }
 
     /// Refuses the request unless all of `nodes` are connected, and names the likely cause.
     pub(in crate::planner) fn check_connected_to(&mut self, drbd: &Drbd, nodes: &[&str]) {
         let name = self.resource_name();
-        let mut apart = nodes.iter().filter(|n| !drbd.connected_to(n)).peekable();
+        let mut disconnected_nodes = nodes.iter().filter(|n| !drbd.connected_to(n)).peekable();
         // Under DRBD 9 one side of a split brain may keep trying to connect, so the report of the
         // split brain is checked before the state of the connection.
-        if apart.peek().is_some() && self.facts.split_brain.is_some() {
+        if disconnected_nodes.peek().is_some() && self.facts.split_brain.is_some() {
             self.report_split_brain();
             return;
         }
-        for peer in apart {
-            let given_up = drbd.peers.get(*peer).is_none_or(PeerFacts::given_up);
-            if let Some(damage) = self.facts.damage().filter(|_| given_up) {
+        for peer in disconnected_nodes {
+            let is_standalone = drbd.peers.get(*peer).is_none_or(PeerFacts::given_up);
+            if let Some(damage) = self.facts.damage().filter(|_| is_standalone) {
                 self.findings.push(damage);
-            } else if given_up {
+            } else if is_standalone {
                 self.add_error(
                     Code::SplitBrainSuspected,
                     &name,
@@ -119,16 +121,16 @@ impl<'a> Planner<'a> {
 
     pub(in crate::planner) fn report_split_brain(&mut self) {
         let name = self.resource_name();
-        let peer = self.peer_names_text();
-        let when = self.facts.split_brain.clone().unwrap_or_default();
+        let peer_names = self.peer_names_text();
+        let reported_at = self.facts.split_brain.clone().unwrap_or_default();
         self.add_error(
             Code::SplitBrain,
             &name,
-            format!("split brain: both nodes have written independently, and DRBD has closed the connection ({when})"),
+            format!("split brain: both nodes have written independently, and DRBD has closed the connection ({reported_at})"),
             format!(
                 "decide whose changes are discarded; then on that node `failover \
                  resolve-split-brain {name} --victim ITS-NAME --keep DIRECTORY --accept \
-                 \"who: why\"`, and the same on the survivor ({peer} or this node)"
+                 \"who: why\"`, and the same on the survivor ({peer_names} or this node)"
             ),
         );
     }
@@ -140,7 +142,7 @@ impl<'a> Planner<'a> {
         if drbd.all_disks(Disk::UpToDate) {
             return;
         }
-        let states: Vec<_> = drbd
+        let disk_states: Vec<_> = drbd
             .volumes
             .iter()
             .map(|(n, v)| match drbd.out_of_sync_kib(*n) {
@@ -150,8 +152,8 @@ impl<'a> Planner<'a> {
                 _ => format!("volume {n} {}", v.disk),
             })
             .collect();
-        let mut copies = drbd.copies().flat_map(|(_, p)| p.volumes.values());
-        let remedy = if copies.any(|v| v.replication == Replication::SyncTarget) {
+        let mut peer_volumes = drbd.copies().flat_map(|(_, p)| p.volumes.values());
+        let remedy = if peer_volumes.any(|v| v.replication == Replication::SyncTarget) {
             "a resync is running; wait until it ends"
         } else {
             "connect to an UpToDate peer and let it resync"
@@ -159,7 +161,10 @@ impl<'a> Planner<'a> {
         self.add_error(
             Code::DiskNotUpToDate,
             name,
-            format!("the disk of {node} is not UpToDate: {}", states.join(", ")),
+            format!(
+                "the disk of {node} is not UpToDate: {}",
+                disk_states.join(", ")
+            ),
             remedy,
         );
     }
@@ -167,7 +172,7 @@ impl<'a> Planner<'a> {
     /// Reports that this replica and that of `peer` differ although both count as UpToDate. It is
     /// not known which of them is correct.
     pub(in crate::planner) fn report_out_of_sync(&mut self, kib: u64, peer: &str) {
-        let size = human::kib(kib);
+        let out_of_sync_size = human::kib(kib);
         let name = self.resource_name();
         // While a node is active, differing replicas are an error that refuses the request. With no
         // active node they are only a warning, so that the service can still be started.
@@ -182,7 +187,7 @@ impl<'a> Planner<'a> {
             Code::OutOfSync,
             name.clone(),
             format!(
-                "{size} differ from the replica on {peer}, although both are UpToDate (found \
+                "{out_of_sync_size} differ from the replica on {peer}, although both are UpToDate (found \
                  by an online verify; DRBD does not resync it automatically)"
             ),
             advice!(
@@ -197,18 +202,18 @@ impl<'a> Planner<'a> {
     pub(in crate::planner) fn check_local_data_newest(&mut self, drbd: &Drbd) {
         self.check_local_disks_up_to_date(drbd);
         let name = self.resource_name();
-        for (peer, copy) in drbd.copies().filter(|(_, c)| c.connected()) {
+        for (peer, peer_facts) in drbd.copies().filter(|(_, c)| c.connected()) {
             if let Some(kib) = drbd.differs_from(peer) {
                 self.report_out_of_sync(kib, peer);
             }
-            if copy.busy() {
+            if peer_facts.busy() {
                 self.add_error(
                     Code::ResyncRunning,
                     &name,
                     format!("a resync with {peer} is starting or paused"),
                     "run the command again in a moment",
                 );
-            } else if !copy.has_all() {
+            } else if !peer_facts.has_all() {
                 self.add_warning(
                     Code::PeerDiskNotUpToDate,
                     &name,
@@ -237,15 +242,15 @@ impl<'a> Planner<'a> {
     }
 
     fn check_peer_replica(&mut self, drbd: &Drbd, peer: &str) {
-        let Some(copy) = drbd.peers.get(peer).filter(|p| p.connected()) else {
+        let Some(peer_facts) = drbd.peers.get(peer).filter(|p| p.connected()) else {
             return;
         };
         if let Some(kib) = drbd.differs_from(peer) {
             self.report_out_of_sync(kib, peer);
         }
         let name = self.resource_name();
-        if !copy.has_all() {
-            let states: Vec<_> = copy
+        if !peer_facts.has_all() {
+            let disk_states: Vec<_> = peer_facts
                 .volumes
                 .iter()
                 .map(|(n, v)| match v.out_of_sync_kib {
@@ -258,11 +263,14 @@ impl<'a> Planner<'a> {
             self.add_error(
                 Code::PeerDiskNotUpToDate,
                 &name,
-                format!("the disk of {peer} is not UpToDate: {}", states.join(", ")),
+                format!(
+                    "the disk of {peer} is not UpToDate: {}",
+                    disk_states.join(", ")
+                ),
                 "wait until the resync ends",
             );
         }
-        if copy.busy() {
+        if peer_facts.busy() {
             self.add_error(
                 Code::ResyncRunning,
                 &name,

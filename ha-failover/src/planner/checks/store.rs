@@ -20,10 +20,10 @@ impl Planner<'_> {
     ) {
         let mount = &self.facts.mount;
         self.check_mount_point();
-        for place in &mount.elsewhere {
+        for other_mount_point in &mount.elsewhere {
             self.add_error(
                 Code::StoreMountedElsewhere,
-                place.display().to_string(),
+                other_mount_point.display().to_string(),
                 format!("the device of {} is mounted here too", self.resource_name()),
                 "unmount it",
             );
@@ -32,11 +32,11 @@ impl Planner<'_> {
             self.check_mounted_store(&store.clone());
         }
         let facts = self.facts;
-        let configured = facts.containers.iter().filter(|(_, c)| !stays_stopped(c));
-        let configured =
-            configured.flat_map(|(name, c)| c.bridges.iter().map(move |b| (&**name, &**b)));
-        let needs = readiness::placed_bridges(self.resource).chain(configured);
-        self.add_findings(readiness::bridges(needs, |name| {
+        let containers_to_start = facts.containers.iter().filter(|(_, c)| !stays_stopped(c));
+        let configured_bridges = containers_to_start
+            .flat_map(|(name, c)| c.bridges.iter().map(move |b| (&**name, &**b)));
+        let needed_bridges = readiness::placed_bridges(self.resource).chain(configured_bridges);
+        self.add_findings(readiness::bridges(needed_bridges, |name| {
             facts.bridges.get(name) != Some(&false)
         }));
         for (name, container) in &self.facts.containers {
@@ -72,14 +72,14 @@ impl Planner<'_> {
     /// another Btrfs waits for suspended writes, it holds that file system's device lock, which
     /// every mount of a Btrfs needs (`btrfs_free_stale_devices`, seen with Linux 6.1).
     fn warn_of_suspended_stores(&mut self) {
-        for other in &self.facts.held {
+        for suspended_resource in &self.facts.held {
             self.add_warning(
                 Code::OtherStoreHeld,
-                other,
+                suspended_resource,
                 "its I/O is suspended: a mount on this node may block until it resumes",
                 format!(
                     "a takeover resumes it first, if it waits for the same node. Otherwise restore its peer, or run \
-                 `failover takeover {other}` here if the peer is off"
+                 `failover takeover {suspended_resource}` here if the peer is off"
                 ),
             );
         }
@@ -91,11 +91,11 @@ impl Planner<'_> {
         &mut self,
         store: &crate::model::facts::StoreMount,
     ) {
-        let point = self.resource.mount.display().to_string();
+        let mount_point = self.resource.mount.display().to_string();
         if store.fs_type != "btrfs" {
             self.add_error(
                 Code::NotBtrfs,
-                &point,
+                &mount_point,
                 format!(
                     "{} is {}, not Btrfs",
                     self.resource.lxcpath.display(),
@@ -107,7 +107,7 @@ impl Planner<'_> {
         if store.read_only {
             self.add_error(
                 Code::StoreReadOnly,
-                &point,
+                &mount_point,
                 "mounted read-only, perhaps after I/O errors",
                 "check the kernel log; mount the store again once the disk is healthy",
             );
@@ -115,7 +115,7 @@ impl Planner<'_> {
         if !store.device_errors.is_empty() {
             self.add_warning(
                 Code::StoreErrors,
-                &point,
+                &mount_point,
                 format!(
                     "its device has had errors: {}",
                     store.device_errors.join(", ")
@@ -126,18 +126,20 @@ impl Planner<'_> {
         if store.free == Some(0) {
             self.add_warning(
                 Code::StoreFull,
-                &point,
+                &mount_point,
                 "the store is full",
                 "free some space before the containers need it",
             );
         }
-        if let (Some(known), Some(now)) = (&self.facts.ledger.fsid, &store.fsid)
-            && known != now
+        if let (Some(recorded_fsid), Some(mounted_fsid)) = (&self.facts.ledger.fsid, &store.fsid)
+            && recorded_fsid != mounted_fsid
         {
             self.add_error(
                 Code::StoreIdDiffers,
-                &point,
-                format!("the file system is {now}, but the ledger records {known}"),
+                &mount_point,
+                format!(
+                    "the file system is {mounted_fsid}, but the ledger records {recorded_fsid}"
+                ),
                 "find out which disk this is before anything writes to it",
             );
         }
@@ -145,7 +147,7 @@ impl Planner<'_> {
 
     /// Checks that the mount point is an empty directory, or has the store mounted on it.
     pub(in crate::planner) fn check_mount_point(&mut self) {
-        let point = self.resource.mount.display().to_string();
+        let mount_point = self.resource.mount.display().to_string();
         let mount = &self.facts.mount;
         if mount.store.is_none() && mount.occupied_by.is_none() {
             self.warn_of_suspended_stores();
@@ -153,14 +155,15 @@ impl Planner<'_> {
         if let Some(source) = &mount.occupied_by {
             self.add_error(
                 Code::MountPointOccupied,
-                point,
+                mount_point,
                 format!("{source} is mounted there"),
                 "unmount it",
             );
         } else if mount.store.is_none() && !mount.point_exists {
             self.add_error(
                 Code::MountPointMissing,
-                // These may be a peer's facts, and its symbolic links may differ from the local ones.
+                // The path is reported as the placement spells it, with symbolic links unresolved,
+                // because the facts may come from a peer whose links differ from the local ones.
                 self.resource.written_mount.display().to_string(),
                 "the mount point is not a directory",
                 advice!(
@@ -171,7 +174,7 @@ impl Planner<'_> {
         } else if mount.store.is_none() && mount.point_has_entries {
             self.add_error(
                 Code::MountPointNotEmpty,
-                point,
+                mount_point,
                 "the mount point has entries that the mount would hide",
                 "find out what wrote there while the store was not mounted, and move it",
             );
@@ -190,10 +193,10 @@ impl Planner<'_> {
                 "release the mount first; nothing has been stopped yet",
             );
         }
-        for place in &self.facts.mount.elsewhere {
+        for other_mount_point in &self.facts.mount.elsewhere {
             self.add_error(
                 Code::StoreMountedElsewhere,
-                place.display().to_string(),
+                other_mount_point.display().to_string(),
                 "the store is mounted here too and would keep the device busy",
                 "unmount it",
             );

@@ -1,4 +1,5 @@
-//! Judges the backup of each placed container by what its target was last found to hold.
+//! Judges the backup of each placed container from the last recorded inventory of the backup
+//! target.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,20 +9,20 @@ use ha_container::Usage;
 use node_ops::shown;
 use serde::{Deserialize, Serialize};
 
-use super::{Record, SEND, age, jobs, path};
+use super::{Record, SEND_JOB, age_in_seconds, job_record_path, recorded_jobs};
 use crate::base::files::read_json;
 use crate::base::human;
 use crate::base::remedy::{Advice, Subcommand as Run, advice};
 use crate::placement::Resource;
 
-/// What a target holds of a store. This is a stored format.
+/// The inventory of the backups that a backup target holds of one store. This is a stored format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Inventory {
-    /// The name of the target's host, if it is remote and tells it.
+    /// The host name of the backup target, if the target is remote and reports its name.
     pub host: Option<String>,
-    /// The containers that the settings select; none for all.
+    /// The containers that the backup settings select. An empty list selects all containers.
     pub selection: Vec<String>,
     /// Why the target could not be read.
     pub unreadable: Option<String>,
@@ -87,19 +88,24 @@ pub struct ContainerBackup {
     pub leaves_cluster: Option<bool>,
 }
 
-/// Judges each container of the mounted store on each target to which it is sent. Blocks while its I/O is suspended.
+/// Judges the backup of each placed container on each target to which the mounted store is sent.
+/// Blocks while the store's I/O is suspended.
 #[must_use]
 pub fn containers(resource: &Resource) -> Vec<ContainerBackup> {
-    let mut all = Vec::new();
-    for job in jobs(&resource.mount).iter().filter(|job| job.kind == SEND) {
-        let record = read_json::<Record>(&path(&resource.mount, &job.settings, SEND));
+    let mut container_backups = Vec::new();
+    for job in recorded_jobs(&resource.mount)
+        .iter()
+        .filter(|job| job.kind == SEND_JOB)
+    {
+        let record =
+            read_json::<Record>(&job_record_path(&resource.mount, &job.settings, SEND_JOB));
         let inventory = record.ok().flatten().and_then(|record| record.target);
-        let host = inventory.as_ref().and_then(|it| it.host.as_deref());
+        let target_host = inventory.as_ref().and_then(|it| it.host.as_deref());
         for name in resource.containers.iter().map(|it| &it.name) {
-            all.push(ContainerBackup {
+            container_backups.push(ContainerBackup {
                 container: name.clone(),
                 settings: job.settings.clone(),
-                state: judge(
+                state: judge_backup_state(
                     inventory.as_ref(),
                     name,
                     &resource.lxcpath.join(name),
@@ -109,53 +115,70 @@ pub fn containers(resource: &Resource) -> Vec<ContainerBackup> {
                     .as_ref()
                     .and_then(|it| it.containers.get(name))
                     .cloned(),
-                leaves_cluster: host.map(|host| !resource.has_data(host)),
+                leaves_cluster: target_host.map(|host| !resource.has_data(host)),
             });
         }
     }
-    all
+    container_backups
 }
 
-fn judge(inventory: Option<&Inventory>, name: &str, home: &Path, max_age_s: u64) -> BackupState {
+fn judge_backup_state(
+    inventory: Option<&Inventory>,
+    name: &str,
+    container_dir: &Path,
+    max_age_s: u64,
+) -> BackupState {
     let Some(inventory) = inventory.filter(|it| it.unreadable.is_none()) else {
         return BackupState::Unknown;
     };
     if !inventory.selection.is_empty() && !inventory.selection.iter().any(|it| it == name) {
         return BackupState::NotSelected;
     }
-    let is_plain =
-        || Usage::read(home).is_ok_and(|it| it.rootfs().is_some_and(|root| !root.is_subvolume()));
-    // A conversion counts as a new start.
-    let created = home.join("rootfs").metadata().and_then(|it| it.created());
-    let is_new = created.is_ok_and(|at| at.elapsed().unwrap_or_default().as_secs() <= max_age_s);
+    let rootfs_is_no_subvolume = || {
+        Usage::read(container_dir)
+            .is_ok_and(|it| it.rootfs().is_some_and(|root| !root.is_subvolume()))
+    };
+    // The container's age is that of its root file system. A conversion to a subvolume creates that
+    // directory anew, so a converted container counts as new.
+    let rootfs_created_at = container_dir
+        .join("rootfs")
+        .metadata()
+        .and_then(|it| it.created());
+    let is_container_new =
+        rootfs_created_at.is_ok_and(|at| at.elapsed().unwrap_or_default().as_secs() <= max_age_s);
     match inventory.containers.get(name) {
-        Some(it) if age(it.taken) <= max_age_s && it.omitted.is_empty() => BackupState::Current,
-        Some(it) if age(it.taken) <= max_age_s => BackupState::Incomplete,
-        _ if is_plain() => BackupState::NotSubvolume,
+        Some(it) if age_in_seconds(it.taken) <= max_age_s && it.omitted.is_empty() => {
+            BackupState::Current
+        }
+        Some(it) if age_in_seconds(it.taken) <= max_age_s => BackupState::Incomplete,
+        _ if rootfs_is_no_subvolume() => BackupState::NotSubvolume,
         Some(_) => BackupState::TooOld,
-        None if is_new => BackupState::Pending,
+        None if is_container_new => BackupState::Pending,
         None => BackupState::Missing,
     }
 }
 
 impl ContainerBackup {
-    /// What is wrong, and the remedy on the active `node`; `None` if the backup is current. The text stays the same while
-    /// the problem does, so that it is notified only once.
+    /// Describes what is wrong with the backup, and the remedy on the active `node`; `None` if the
+    /// backup is current. The text stays the same while the problem does, so that it is notified
+    /// only once.
     #[must_use]
     pub fn problem(&self, resource: &str, node: &str) -> Option<String> {
-        self.advice(resource, node).map(|advice| advice.text)
+        self.problem_with_remedy(resource, node)
+            .map(|advice| advice.text)
     }
 
-    /// The problem, if it degrades the status. A target that cannot be read already fails the jobs.
-    pub(crate) fn warning(&self, resource: &str, node: &str) -> Option<Advice> {
+    /// Returns the backup's problem if it degrades the status. An unreadable target gives no
+    /// warning here, because the backup jobs already fail and are reported.
+    pub(crate) fn status_warning(&self, resource: &str, node: &str) -> Option<Advice> {
         use BackupState::{NotSelected, Pending, Unknown};
-        self.advice(resource, node)
+        self.problem_with_remedy(resource, node)
             .filter(|_| !matches!(self.state, Pending | NotSelected | Unknown))
     }
 
-    fn advice(&self, resource: &str, node: &str) -> Option<Advice> {
+    fn problem_with_remedy(&self, resource: &str, node: &str) -> Option<Advice> {
         let (name, settings) = (shown(&self.container), shown(&self.settings));
-        let run = |job| Run::BackupRun.of(job).with(&self.settings).on(node);
+        let job_command = |job| Run::BackupRun.of(job).with(&self.settings).on(node);
         let problem = match self.state {
             BackupState::Current => return None,
             BackupState::NotSubvolume => {
@@ -186,8 +209,8 @@ impl ContainerBackup {
         };
         Some(advice!(
             "the backup of container {name} {problem} run {} and {} on the active node",
-            run("snapshot"),
-            run(SEND)
+            job_command("snapshot"),
+            job_command(SEND_JOB)
         ))
     }
 }
@@ -207,29 +230,33 @@ impl fmt::Display for ContainerBackup {
                 "none"
             });
         };
-        write!(f, "{} old", human::seconds(age(newest.taken)))?;
+        write!(f, "{} old", human::seconds(age_in_seconds(newest.taken)))?;
         if let Some(at) = newest.tested {
-            write!(f, ", restore tested {} ago", human::seconds(age(at)))?;
+            write!(
+                f,
+                ", restore tested {} ago",
+                human::seconds(age_in_seconds(at))
+            )?;
         }
         if self.leaves_cluster == Some(false) {
             f.write_str(", on a node of the cluster")?;
         }
-        let mut lacking = newest.omitted.iter().chain(&newest.outside);
-        lacking.try_for_each(|it| write!(f, "; lacks {}", shown(it)))
+        let mut missing_data = newest.omitted.iter().chain(&newest.outside);
+        missing_data.try_for_each(|it| write!(f, "; lacks {}", shown(it)))
     }
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
-    use super::super::now;
+    use super::super::now_unix_seconds;
     use super::*;
 
     #[test]
     fn backup_state_of_each_container_follows_from_the_inventory_of_the_target() {
         let home = tempfile::tempdir().unwrap();
         let backup = |age, omitted: &[&str]| StoredBackup {
-            taken: now() - age,
+            taken: now_unix_seconds() - age,
             omitted: omitted.iter().map(ToString::to_string).collect(),
             outside: vec!["/mnt/nfs".into()],
             tested: None,
@@ -243,7 +270,9 @@ mod tests {
             containers: containers.map(|(name, it)| (name.to_owned(), it)).into(),
             ..Inventory::default()
         };
-        let state = |inventory: &Inventory, name| judge(Some(inventory), name, home.path(), 100);
+        let state = |inventory: &Inventory, name| {
+            judge_backup_state(Some(inventory), name, home.path(), 100)
+        };
         use BackupState::*;
         assert_eq!(
             ["new", "partial", "old", "other"].map(|it| state(&inventory, it)),

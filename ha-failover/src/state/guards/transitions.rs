@@ -1,9 +1,9 @@
 //! The transitions of the two records by which a node refuses a resync. DRBD's usermode helper and
 //! the commands share them, and `model::replica::exploration` checks them exhaustively.
 //!
-//! A replica with a lead must not become the target of a resync, because it has the only copy of
-//! some acknowledged writes. The lead ends only when a resync to the peer starts, both replicas are
-//! in sync, an operator discards those writes, or the replica is replaced.
+//! A replica with unreplicated writes must not become the target of a resync, because it has the
+//! only copy of some acknowledged writes. That record ends only when a resync to the peer starts,
+//! both replicas are in sync, an operator discards those writes, or the replica is replaced.
 //!
 //! A replica with a verdict of damage must not become the source of a resync, because it would copy
 //! bad blocks over the peer's good blocks. The verdict ends only when it is refuted or overruled,
@@ -36,7 +36,7 @@ pub(crate) enum DamageSuspicion {
 /// and that it may be damaged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Guards {
-    pub(crate) lead: UnreplicatedWrites,
+    pub(crate) unreplicated_writes: UnreplicatedWrites,
     pub(crate) damage: DamageSuspicion,
 }
 
@@ -68,30 +68,31 @@ pub(crate) enum GuardEvent {
 /// The effect of an event: the replica's new records, and whether a resync is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Transition {
-    pub(crate) next: Guards,
+    pub(crate) new_guards: Guards,
     /// The resync that DRBD has announced must not start.
     pub(crate) refuses_resync: bool,
 }
 
 impl Guards {
-    /// Returns the records of a lead and of damage after `evidence`, and whether the resync that
-    /// DRBD is about to start is refused.
-    pub(crate) fn after(self, evidence: GuardEvent) -> Transition {
+    /// Returns the records of unreplicated writes and of damage after `event`, and whether the
+    /// resync that DRBD is about to start is refused.
+    pub(crate) fn transition_on(self, event: GuardEvent) -> Transition {
         use DamageSuspicion as S;
         use GuardEvent as E;
-        let (lead, damage, refuses_resync) = match (evidence, self.lead, self.damage) {
+        let (writes, damage, refuses_resync) = match (event, self.unreplicated_writes, self.damage)
+        {
             (E::UnreplicatedWrites, UnreplicatedWrites::None, damage) => {
                 (UnreplicatedWrites::Ahead, damage, false)
             }
             (E::SplitBrain, UnreplicatedWrites::Ahead, damage) => {
                 (UnreplicatedWrites::Diverged, damage, false)
             }
-            (E::UnreplicatedWrites | E::SplitBrain, lead, damage) => (lead, damage, false),
+            (E::UnreplicatedWrites | E::SplitBrain, writes, damage) => (writes, damage, false),
 
             (E::BecomesSource, _, S::None) => (UnreplicatedWrites::None, S::None, false),
-            (E::BecomesSourceOfThird, lead, S::None) => (lead, S::None, false),
-            (E::BecomesSource | E::BecomesSourceOfThird, lead, _) => {
-                (lead, S::RefusedAsSource, true)
+            (E::BecomesSourceOfThird, writes, S::None) => (writes, S::None, false),
+            (E::BecomesSource | E::BecomesSourceOfThird, writes, _) => {
+                (writes, S::RefusedAsSource, true)
             }
             (E::BecomesTarget, UnreplicatedWrites::None, _) => {
                 (UnreplicatedWrites::None, S::None, false)
@@ -102,11 +103,14 @@ impl Guards {
                 (UnreplicatedWrites::None, S::None, false)
             }
             (E::InSync | E::WritesDiscarded, ..) => (UnreplicatedWrites::None, S::Recorded, false),
-            (E::DamageRefuted, lead, _) => (lead, S::None, false),
+            (E::DamageRefuted, writes, _) => (writes, S::None, false),
             (E::Replaced, ..) => (UnreplicatedWrites::None, S::None, false),
         };
         Transition {
-            next: Guards { lead, damage },
+            new_guards: Guards {
+                unreplicated_writes: writes,
+                damage,
+            },
             refuses_resync,
         }
     }

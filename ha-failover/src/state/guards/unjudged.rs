@@ -28,7 +28,7 @@ impl GuardFiles {
 
     /// Removes the mark of an unjudged verify segment.
     pub(crate) fn clear_unjudged_verify_mark(&self) {
-        for link in self.own_links(UNJUDGED_VERIFY_DIR) {
+        for link in self.existing_own_links(UNJUDGED_VERIFY_DIR) {
             // Another process may have removed the link, so an error is ignored.
             let _ = fs::remove_file(link);
         }
@@ -38,7 +38,8 @@ impl GuardFiles {
     /// an online verify has ended without judging the segment that it had begun.
     pub(crate) fn find_for_abandoned_verify(object: &str) -> Option<Self> {
         let files = Self::find_by_links_in(&[UNJUDGED_VERIFY_DIR], object)?;
-        let running_check = Working::on(&runtime::resolve("checks").join(files.resource_name()));
+        let running_check =
+            Working::find_lock_holder(&runtime::resolve("checks").join(files.resource_name()));
         running_check.is_none().then_some(files)
     }
 

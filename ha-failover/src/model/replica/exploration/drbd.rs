@@ -26,9 +26,9 @@ impl Generations {
 
     /// Replaces the bitmap UUID, and moves the former one into the history.
     fn set_bitmap_uuid(&mut self, uuid: u8) {
-        let [current, bitmap, newer, _] = self.0;
+        let [current, bitmap, newest_history, _] = self.0;
         if bitmap != 0 {
-            self.0 = [current, 0, bitmap, newer];
+            self.0 = [current, 0, bitmap, newest_history];
         }
         self.0[BITMAP_UUID_INDEX] = uuid;
     }
@@ -49,9 +49,9 @@ impl Generations {
 
 /// The result of comparing the generation UUIDs of both nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Comparison {
-    Same,
-    Newer(usize),
+pub(super) enum UuidComparison {
+    SameData,
+    NewerNode(usize),
     SplitBrain,
 }
 
@@ -64,16 +64,16 @@ impl Node {
 impl World {
     /// Numbers the UUIDs in the order of their appearance, which keeps the set of worlds finite.
     pub(super) fn with_renumbered_uuids(mut self) -> Self {
-        let mut seen = vec![0];
+        let mut distinct_uuids = vec![0];
         for uuid in self
             .nodes
             .iter_mut()
             .flat_map(|node| &mut node.generations.0)
         {
-            let known = seen.iter().position(|it| it == uuid);
-            let number = known.unwrap_or_else(|| {
-                seen.push(*uuid);
-                seen.len() - 1
+            let known_index = distinct_uuids.iter().position(|it| it == uuid);
+            let number = known_index.unwrap_or_else(|| {
+                distinct_uuids.push(*uuid);
+                distinct_uuids.len() - 1
             });
             *uuid = u8::try_from(number).expect("eight UUIDs");
         }
@@ -82,33 +82,35 @@ impl World {
 
     /// Decides which node has the newer data, as the kernel's `drbd_uuid_compare` does. The
     /// comments below give the numbers of its rules.
-    pub(super) fn compare_generations(&self) -> Comparison {
+    pub(super) fn compare_generations(&self) -> UuidComparison {
         let uuids = self.nodes.map(|node| node.generations.0);
-        let node_where = |holds: &dyn Fn(usize) -> bool| (0..2).find(|&n| holds(n));
+        let find_node = |predicate: &dyn Fn(usize) -> bool| (0..2).find(|&n| predicate(n));
         if uuids[0][CURRENT_UUID_INDEX] == uuids[1][CURRENT_UUID_INDEX] {
             // With equal current UUIDs, the newer node is the one that has missed the end of a
             // resync (DRBD's rules 34 to 37), or else the one that lost power as Primary (rule 40).
-            let missed_end = node_where(&|n| self.nodes[n].generations.has_own_generation());
-            let newer = missed_end.or(node_where(&|n| self.nodes[n].has_crashed));
-            return newer.map_or(Comparison::Same, Comparison::Newer);
+            let node_that_missed_resync_end =
+                find_node(&|n| self.nodes[n].generations.has_own_generation());
+            let newer_node =
+                node_that_missed_resync_end.or(find_node(&|n| self.nodes[n].crashed_as_primary));
+            return newer_node.map_or(UuidComparison::SameData, UuidComparison::NewerNode);
         }
         // A node is newer if it has its peer's current UUID as its bitmap UUID or in its history
         // (DRBD's rules 50 to 80). If neither node does, it is a split brain (rules 90 and 100).
-        let newer = node_where(&|n| {
+        let newer_node = find_node(&|n| {
             uuids[n][BITMAP_UUID_INDEX..].contains(&uuids[1 - n][CURRENT_UUID_INDEX])
         });
-        newer.map_or(Comparison::SplitBrain, Comparison::Newer)
+        newer_node.map_or(UuidComparison::SplitBrain, UuidComparison::NewerNode)
     }
 
     /// Connects the nodes, and starts the resync that DRBD and the guards allow. The node `victim`
     /// connects with `--discard-my-data`.
-    pub(super) fn handshake(&mut self, victim: Option<usize>, rules: Rules) {
-        let inconsistent = (0..2).find(|&n| self.nodes[n].disk == Disk::Inconsistent);
-        let source = match (inconsistent, self.compare_generations(), victim) {
-            (Some(n), ..) | (_, Comparison::SplitBrain, Some(n)) => 1 - n,
-            (_, Comparison::Newer(n), _) => n,
-            (_, Comparison::Same, _) => return self.become_in_sync(rules),
-            (_, Comparison::SplitBrain, None) => {
+    pub(super) fn connect_with_handshake(&mut self, victim: Option<usize>, rules: Rules) {
+        let inconsistent_node = (0..2).find(|&n| self.nodes[n].disk == Disk::Inconsistent);
+        let source = match (inconsistent_node, self.compare_generations(), victim) {
+            (Some(n), ..) | (_, UuidComparison::SplitBrain, Some(n)) => 1 - n,
+            (_, UuidComparison::NewerNode(n), _) => n,
+            (_, UuidComparison::SameData, _) => return self.become_in_sync(rules),
+            (_, UuidComparison::SplitBrain, None) => {
                 for n in 0..2 {
                     self.update_resync_guards(n, GuardEvent::SplitBrain, rules);
                     (self.nodes[n].split_brain, self.nodes[n].is_standalone) = (true, true);
@@ -139,10 +141,11 @@ impl World {
             self.nodes[source].peer_is_outdated,
             self.nodes[source].split_brain,
         ) = (true, false);
-        let is_refused = self.update_resync_guards(target, GuardEvent::BecomesTarget, rules);
+        let target_refuses_resync =
+            self.update_resync_guards(target, GuardEvent::BecomesTarget, rules);
         let node = &mut self.nodes[target];
-        (node.split_brain, node.is_standalone) = (is_refused, is_refused);
-        if !is_refused {
+        (node.split_brain, node.is_standalone) = (target_refuses_resync, target_refuses_resync);
+        if !target_refuses_resync {
             (node.disk, node.was_current, node.resync_unconfirmed) =
                 (Disk::Inconsistent, false, true);
             node.peer_is_outdated = false;
@@ -151,14 +154,15 @@ impl World {
     }
 
     pub(super) fn finish_resync_on_target(&mut self, source: usize) {
-        let from = self.nodes[source];
+        let source_node = self.nodes[source];
         let target = &mut self.nodes[1 - source];
-        let [current, resync, history, _] = from.generations.0;
+        let [current, resync, history, _] = source_node.generations.0;
         target.generations = Generations([current, 0, resync, history]);
-        (target.disk, target.has_crashed, target.was_current) = (Disk::UpToDate, false, true);
+        (target.disk, target.crashed_as_primary, target.was_current) =
+            (Disk::UpToDate, false, true);
         self.has_lost_writes |= target.has_unreplicated_writes;
         if std::mem::take(&mut self.bad_block_is_marked_out_of_sync) {
-            target.has_bad_block = from.has_bad_block;
+            target.has_bad_block = source_node.has_bad_block;
         }
         self.nodes[source].has_unreplicated_writes = false;
     }
@@ -178,13 +182,17 @@ impl World {
             let node = &mut self.nodes[n];
             node.is_owner &= !peer_serves;
             (node.disk, node.was_current, node.resync_unconfirmed) = (Disk::UpToDate, true, false);
-            (node.is_suspended, node.has_crashed, node.peer_is_outdated) = (false, false, false);
+            (
+                node.is_suspended,
+                node.crashed_as_primary,
+                node.peer_is_outdated,
+            ) = (false, false, false);
         }
     }
 
     /// Breaks the link. A Primary suspends its I/O unless it knows that its peer is outdated.
     pub(super) fn break_link(&mut self) {
-        if std::mem::replace(&mut self.link, Link::Apart) != Link::Apart {
+        if std::mem::replace(&mut self.link, Link::Disconnected) != Link::Disconnected {
             for node in self.nodes.iter_mut().filter(|node| node.is_primary) {
                 node.is_suspended = !node.peer_is_outdated;
             }
@@ -204,7 +212,7 @@ impl World {
     pub(super) fn power_off(&mut self, n: usize) {
         self.break_link();
         let node = &mut self.nodes[n];
-        node.has_crashed |= node.is_primary;
+        node.crashed_as_primary |= node.is_primary;
         if node.disk == Disk::UpToDate && !node.peer_is_outdated {
             node.disk = Disk::Consistent;
         }

@@ -1,89 +1,102 @@
 //! The steps of the model: faults, the workload and the commands.
 
-use super::drbd::Comparison;
+use super::drbd::UuidComparison;
 use super::{BadBlockKind, GuardEvent, Link, Rules, Standing, Step, World};
 use crate::model::facts::Disk;
 use crate::state::guards::{DamageSuspicion, UnreplicatedWrites};
 
 /// Returns `None` unless the precondition of a step holds, so that `?` rejects the step.
-fn require(holds: bool) -> Option<()> {
-    holds.then_some(())
+fn require_precondition(precondition: bool) -> Option<()> {
+    precondition.then_some(())
 }
 
 impl World {
     /// Returns the world after `step`, or `None` if the step is impossible or refused.
     pub(super) fn after_step(mut self, step: Step, rules: Rules) -> Option<Self> {
-        let both_on = self.nodes.iter().all(|node| node.is_on);
+        let both_nodes_are_on = self.nodes.iter().all(|node| node.is_on);
         match step {
             Step::Write(n) => {
                 // A write on a connected node reaches both disks and changes nothing in the model,
                 // so only writes on a disconnected node are steps.
-                require(self.serves(n) && self.link == Link::Apart)?;
+                require_precondition(self.is_serving(n) && self.link == Link::Disconnected)?;
                 self.nodes[n].has_unreplicated_writes = true;
             }
             Step::PowerLoss(n) => {
-                require(self.nodes[n].is_on)?;
+                require_precondition(self.nodes[n].is_on)?;
                 self.power_off(n);
             }
             Step::LinkLoss => {
-                require(self.link != Link::Apart)?;
+                require_precondition(self.link != Link::Disconnected)?;
                 self.break_link();
             }
             Step::FindBadBlock(n, block) => self.corrupt_block_and_verify(n, block, rules)?,
             Step::Boot(n) => {
                 // `Boot` also models `failover up`, so it is possible on a running node that is
                 // StandAlone.
-                require(!self.nodes[n].is_on || self.nodes[n].is_standalone)?;
+                require_precondition(!self.nodes[n].is_on || self.nodes[n].is_standalone)?;
                 (self.nodes[n].is_on, self.nodes[n].is_standalone) = (true, false);
                 self.record_if_ahead_of_peer(n, rules);
             }
             Step::Connect => {
-                let both_try = self.nodes.iter().all(|node| !node.is_standalone);
-                require(both_on && both_try && self.link == Link::Apart)?;
-                self.handshake(None, rules);
+                let both_try_to_connect = self.nodes.iter().all(|node| !node.is_standalone);
+                require_precondition(
+                    both_nodes_are_on && both_try_to_connect && self.link == Link::Disconnected,
+                )?;
+                self.connect_with_handshake(None, rules);
             }
             Step::TargetFinishes | Step::SourceFinishes => {
                 let Link::Resync { source } = self.link else {
                     return None;
                 };
-                let has_finished = self.nodes[1 - source].disk == Disk::UpToDate;
-                require(has_finished == (step == Step::SourceFinishes))?;
-                if has_finished {
+                let target_has_finished = self.nodes[1 - source].disk == Disk::UpToDate;
+                require_precondition(target_has_finished == (step == Step::SourceFinishes))?;
+                if target_has_finished {
                     self.finish_resync_on_source(source, rules);
                 } else {
                     self.finish_resync_on_target(source);
                 }
             }
             Step::Stop(n) => {
-                require(self.serves(n))?;
+                require_precondition(self.is_serving(n))?;
                 self.nodes[n].is_primary = false;
                 self.record_if_ahead_of_peer(n, rules);
             }
-            Step::Start(n) => self.start(n, rules)?,
+            Step::Start(n) => self.start_service(n, rules)?,
             Step::Takeover(n) => self.take_over(n, false, rules)?,
             Step::DeclaredTakeover(n) => {
-                require(!self.has_declared_takeover && self.nodes[n].disk != Disk::Inconsistent)?;
+                require_precondition(
+                    !self.has_declared_takeover && self.nodes[n].disk != Disk::Inconsistent,
+                )?;
                 self.has_declared_takeover = true;
                 self.take_over(n, true, rules)?;
             }
             Step::RestoreFile(n) => {
-                require(self.serves(n) && self.bad_block == Some(BadBlockKind::Checksummed))?;
+                require_precondition(
+                    self.is_serving(n) && self.bad_block == Some(BadBlockKind::Checksummed),
+                )?;
                 self.nodes[n].has_bad_block = false;
             }
             Step::Scrub(n) => {
-                require(self.serves(n) && self.nodes[n].guards.damage != DamageSuspicion::None)?;
-                let is_covered = self.bad_block == Some(BadBlockKind::Checksummed);
-                let is_clean = !(is_covered && self.nodes[n].has_bad_block);
-                require(is_clean && (is_covered || rules == Rules::Release022))?;
+                require_precondition(
+                    self.is_serving(n) && self.nodes[n].guards.damage != DamageSuspicion::None,
+                )?;
+                let bad_block_has_checksum = self.bad_block == Some(BadBlockKind::Checksummed);
+                let scrub_finds_no_damage =
+                    !(bad_block_has_checksum && self.nodes[n].has_bad_block);
+                require_precondition(
+                    scrub_finds_no_damage && (bad_block_has_checksum || rules == Rules::Release022),
+                )?;
                 self.update_resync_guards(n, GuardEvent::DamageRefuted, rules);
             }
             Step::OverwritePeer(n) => {
-                require(self.serves(n) && self.nodes[n].guards.damage != DamageSuspicion::None)?;
+                require_precondition(
+                    self.is_serving(n) && self.nodes[n].guards.damage != DamageSuspicion::None,
+                )?;
                 self.loss_of_good_block_is_accepted = true;
                 self.update_resync_guards(n, GuardEvent::DamageRefuted, rules);
             }
             Step::ResolveSplitBrain { victim } => {
-                require(both_on && self.link == Link::Apart)?;
+                require_precondition(both_nodes_are_on && self.link == Link::Disconnected)?;
                 self.resolve_split_brain(victim, rules)?;
             }
         }
@@ -92,7 +105,7 @@ impl World {
 
     /// Models that a block goes bad on `bad_node` and an online verify finds the difference. The
     /// active node records a verdict of damage unless a checksum shows that its own version is
-    /// good. The model leaves out that the real program repairs a standby's checksummed block at
+    /// good. Unlike the real program, the model does not repair a standby's checksummed block at
     /// once.
     fn corrupt_block_and_verify(
         &mut self,
@@ -100,26 +113,26 @@ impl World {
         block: BadBlockKind,
         rules: Rules,
     ) -> Option<()> {
-        let active = (0..2).find(|&n| self.serves(n))?;
-        require(self.link == Link::InSync && self.bad_block.is_none())?;
+        let active_node = (0..2).find(|&n| self.is_serving(n))?;
+        require_precondition(self.link == Link::InSync && self.bad_block.is_none())?;
         (
             self.bad_block,
             self.bad_block_is_marked_out_of_sync,
             self.nodes[bad_node].has_bad_block,
         ) = (Some(block), true, true);
-        let is_suspected = match block {
-            BadBlockKind::Checksummed => bad_node == active,
-            BadBlockKind::WithoutChecksum => rules == Rules::Current,
+        let active_replica_is_suspected = match block {
+            BadBlockKind::Checksummed => bad_node == active_node,
+            BadBlockKind::WithoutChecksum => rules == Rules::CurrentRelease,
         };
-        if is_suspected {
-            self.nodes[active].guards.damage = DamageSuspicion::Recorded;
+        if active_replica_is_suspected {
+            self.nodes[active_node].guards.damage = DamageSuspicion::Recorded;
         }
         Some(())
     }
 
     fn record_if_ahead_of_peer(&mut self, n: usize, rules: Rules) {
         let node = self.nodes[n];
-        if self.link == Link::Apart
+        if self.link == Link::Disconnected
             && !node.is_primary
             && node.disk >= Disk::Outdated
             && node.generations.has_own_generation()
@@ -131,11 +144,11 @@ impl World {
         }
     }
 
-    fn start(&mut self, n: usize, rules: Rules) -> Option<()> {
+    fn start_service(&mut self, n: usize, rules: Rules) -> Option<()> {
         let (node, peer) = (self.nodes[n], self.nodes[1 - n]);
-        require(node.is_on && !node.is_primary && node.is_owner)?;
-        if self.link != Link::Apart {
-            require(node.disk == Disk::UpToDate && !peer.is_primary)?;
+        require_precondition(node.is_on && !node.is_primary && node.is_owner)?;
+        if self.link != Link::Disconnected {
+            require_precondition(node.disk == Disk::UpToDate && !peer.is_primary)?;
             (self.nodes[n].is_primary, self.nodes[1 - n].is_owner) = (true, false);
             // If the promoted node was the target of a resync, its source learns from the promotion
             // that the resync has ended.
@@ -144,34 +157,37 @@ impl World {
             }
             return Some(());
         }
-        require(matches!(self.standing(n, rules), Standing::Ahead { .. }))?;
+        require_precondition(matches!(self.standing(n, rules), Standing::Ahead { .. }))?;
         if peer.is_on {
-            require(node.has_refused_to_be_sync_source() && !peer.is_standalone)?;
+            require_precondition(node.has_refused_to_be_sync_source() && !peer.is_standalone)?;
             self.nodes[n].is_standalone = false;
-            self.handshake(None, rules);
-            require(self.nodes[n].is_standalone && self.nodes[n].disk == Disk::UpToDate)?;
-            require(self.nodes[1 - n].disk <= Disk::Outdated)?;
+            self.connect_with_handshake(None, rules);
+            require_precondition(
+                self.nodes[n].is_standalone && self.nodes[n].disk == Disk::UpToDate,
+            )?;
+            require_precondition(self.nodes[1 - n].disk <= Disk::Outdated)?;
         }
         self.continue_alone(n);
         Some(())
     }
 
-    fn take_over(&mut self, n: usize, is_declared: bool, rules: Rules) -> Option<()> {
+    fn take_over(&mut self, n: usize, declares_data_current: bool, rules: Rules) -> Option<()> {
         let node = self.nodes[n];
-        require(node.is_on && self.link == Link::Apart && !self.serves(n))?;
-        let is_allowed = match self.standing(n, rules) {
+        require_precondition(node.is_on && self.link == Link::Disconnected && !self.is_serving(n))?;
+        let is_allowed_without_declaration = match self.standing(n, rules) {
             // On a Primary, a takeover only resumes the suspended writes.
             _ if node.is_primary => true,
             Standing::Ahead { .. } => true,
             Standing::Current => node.disk == Disk::UpToDate,
             _ => false,
         };
-        require(is_allowed != is_declared)?;
+        require_precondition(is_allowed_without_declaration != declares_data_current)?;
         self.power_off(1 - n);
-        let is_explained = self.bad_block == Some(BadBlockKind::Checksummed) && !node.has_bad_block;
+        let checksum_proves_replica_intact =
+            self.bad_block == Some(BadBlockKind::Checksummed) && !node.has_bad_block;
         if self.bad_block_is_marked_out_of_sync
             && !node.is_owner
-            && !is_explained
+            && !checksum_proves_replica_intact
             && !self.loss_of_good_block_is_accepted
         {
             self.nodes[n].guards.damage = DamageSuspicion::Recorded;
@@ -187,8 +203,8 @@ impl World {
     /// not count as a loss.
     fn resolve_split_brain(&mut self, victim: usize, rules: Rules) -> Option<()> {
         let survivor = 1 - victim;
-        let is_reported = |n: usize| self.standing(n, rules) == Standing::Diverged;
-        require((0..2).any(is_reported))?;
+        let reports_split_brain = |n: usize| self.standing(n, rules) == Standing::Diverged;
+        require_precondition((0..2).any(reports_split_brain))?;
         self.nodes[victim].has_unreplicated_writes = false;
         self.loss_of_good_block_is_accepted |= self.bad_block_is_marked_out_of_sync
             && self.nodes[survivor].guards.damage == DamageSuspicion::None;
@@ -197,8 +213,10 @@ impl World {
         (node.is_primary, node.is_suspended, node.is_owner) = (false, false, false);
         node.generations.begin_generation_unless_ahead();
         *self = self.with_renumbered_uuids();
-        let is_missed = self.compare_generations() != Comparison::SplitBrain;
-        if is_missed && self.nodes[survivor].guards.lead == UnreplicatedWrites::Diverged {
+        let drbd_misses_split_brain = self.compare_generations() != UuidComparison::SplitBrain;
+        if drbd_misses_split_brain
+            && self.nodes[survivor].guards.unreplicated_writes == UnreplicatedWrites::Diverged
+        {
             self.nodes[survivor].generations.begin_generation();
             *self = self.with_renumbered_uuids();
         }
@@ -206,7 +224,7 @@ impl World {
             (node.is_standalone, node.split_brain) = (false, false);
         }
         self.nodes[survivor].is_owner = true;
-        self.handshake(Some(victim), rules);
+        self.connect_with_handshake(Some(victim), rules);
         Some(())
     }
 }
