@@ -187,7 +187,7 @@ pub struct Agent {
     /// The node on which this agent runs.
     pub(crate) me: Node,
     pub(crate) config: Arc<Config>,
-    pub(crate) tickets_issued: u64,
+    pub(crate) last_request_ticket: u64,
     pub(crate) pending_request: Option<PendingRequest>,
     /// The record as last read or written. `None` makes the next poll read it again.
     pub(crate) last_record: Option<VersionedRecord>,
@@ -242,7 +242,7 @@ pub struct Agent {
     /// The engine has sent a response that no poll has acted on yet. The next poll acts on the
     /// response before it sends a periodic request. With a slow engine, such a request is always
     /// due, and the agent would otherwise do nothing else.
-    pub(crate) has_unused_response: bool,
+    pub(crate) has_response_to_act_on: bool,
     pub(crate) last_response_at: Duration,
     /// Periodic requests fall on multiples of their interval. See [`Agent::aligned`].
     aligns_periodic_requests: bool,
@@ -268,7 +268,7 @@ impl Agent {
             me,
             possibly_current_peers: config.nodes.without(me),
             config,
-            tickets_issued: 0,
+            last_request_ticket: 0,
             pending_request: None,
             last_record: None,
             record_absent: false,
@@ -289,7 +289,7 @@ impl Agent {
             fencing_evidence_revision: Revision::NONE,
             just_written_current_nodes: None,
             switchover_target: None,
-            has_unused_response: false,
+            has_response_to_act_on: false,
             last_response_at: Duration::ZERO,
             aligns_periodic_requests: false,
             startup_confirmation_deadline: Duration::ZERO,
@@ -415,11 +415,11 @@ impl Agent {
             Ok(last_record) => last_record,
             Err(action) => return action,
         };
-        let has_unused_response = std::mem::take(&mut self.has_unused_response);
+        let has_response_to_act_on = std::mem::take(&mut self.has_response_to_act_on);
         let next_action = if last_record.record.owner == self.me {
-            self.poll_as_owner(now, drbd, &last_record, has_unused_response)
+            self.poll_as_owner(now, drbd, &last_record, has_response_to_act_on)
         } else {
-            self.poll_as_standby(now, drbd, &last_record, has_unused_response)
+            self.poll_as_standby(now, drbd, &last_record, has_response_to_act_on)
         };
         next_action.unwrap_or_else(|why| Action::Wait(Some(why)))
     }
@@ -435,7 +435,7 @@ impl Agent {
         let renewal_due_at = self.next_request_due_at(self.confirmed_renewal_at, self.config.renew);
         // Hold back the next request briefly, because DRBD's state may soon be readable again. A
         // new request would discard the engine's last response before `poll` could act on it.
-        let may_delay_request = self.has_unused_response
+        let may_delay_request = self.has_response_to_act_on
             && (!was_primary || self.has_time_for_request_before_renewal(now));
         if may_delay_request && now < self.last_response_at + self.config.renew / 2 {
             return Action::Wait(None);
@@ -498,7 +498,7 @@ impl Agent {
         };
         self.pending_request = None;
         self.last_response_at = now;
-        self.has_unused_response = match (pending_request.request, answer) {
+        self.has_response_to_act_on = match (pending_request.request, answer) {
             (Request::Observe, Answer::Seen(Some(new_record))) => {
                 new_record.record.owner != self.me
             }
@@ -564,13 +564,13 @@ impl Agent {
     /// Makes `request` the pending request under a new ticket, and returns the action that sends
     /// it.
     fn start_request(&mut self, now: Duration, request: Request) -> Action {
-        self.tickets_issued += 1;
-        let ticket = Ticket(self.tickets_issued);
+        self.last_request_ticket += 1;
+        let ticket = Ticket(self.last_request_ticket);
         if let Request::Acquire(swap) | Request::MarkCurrent(swap) = request {
             self.add_possibly_current_peers(swap.record.current);
         }
         self.just_written_current_nodes = None;
-        self.has_unused_response = false;
+        self.has_response_to_act_on = false;
         self.pending_request = Some(PendingRequest {
             ticket,
             request,

@@ -31,8 +31,15 @@ pub enum ErrorKind {
     Silent,
     /// The configuration is invalid.
     Config,
-    /// The engine cannot be used in its current state, or has a different
-    /// history than before.
+    /// This etcd cluster is not safe to use, for one of these reasons:
+    ///
+    /// - It has fewer than three voting members, and a single witness was not
+    ///   accepted.
+    /// - Another machine writes the resource's keys under this node's name.
+    /// - Its cluster ID differs from the one seen before: etcd was rebuilt, or
+    ///   an endpoint belongs to another cluster.
+    /// - It was restored from a backup, so its revisions went back and its
+    ///   record may name a node with old data.
     Unfit,
     /// The engine refuses access to this node.
     Denied,

@@ -156,7 +156,7 @@ impl Etcd {
         );
         let machine_id = options.machine_id.clone();
         let mut http = Http::new(options)?;
-        http.request_to_report_restore =
+        http.put_restore_marker_request =
             Some(json!({"key": encoded_key(RESTORED_KEY), "value": encode_base64(me)}));
         http.barrier_operation =
             Some(json!({"requestDeleteRange": {"key": encoded_key(BARRIER_KEY)}}));
@@ -211,11 +211,12 @@ impl Etcd {
     ///
     /// As [`Engine::release`].
     pub fn forget(&mut self) -> Result<Option<Nodes>> {
-        let forgotten_key = encode_base64(format!("{}{NOTES_PREFIX}{FORGOTTEN}", self.key_prefix));
+        let deleted_record_note_key =
+            encode_base64(format!("{}{NOTES_PREFIX}{FORGOTTEN}", self.key_prefix));
         let read_operation = |key: &str| json!({"requestRange": {"key": key}});
         let delete_operation = |key: &str| json!({"requestDeleteRange": {"key": key}});
         loop {
-            let read_request = json!({"success": [read_operation(&self.record_key), read_operation(&forgotten_key)]});
+            let read_request = json!({"success": [read_operation(&self.record_key), read_operation(&deleted_record_note_key)]});
             let response = self
                 .http
                 .send_checked("kv/txn", &read_request, Retry::Yes)?;
@@ -235,10 +236,10 @@ impl Etcd {
             let record_unchanged_guard = json!([{
                 "key": self.record_key, "target": "MOD", "result": "EQUAL", "modRevision": record["mod_revision"],
             }]);
-            let put_forgotten_note =
-                json!({"requestPut": {"key": forgotten_key, "value": record["value"]}});
+            let put_deleted_record_note =
+                json!({"requestPut": {"key": deleted_record_note_key, "value": record["value"]}});
             let operations = json!([
-                put_forgotten_note,
+                put_deleted_record_note,
                 delete_operation(&self.record_key),
                 delete_operation(&self.owner_key)
             ]);
@@ -440,9 +441,11 @@ impl Engine for Etcd {
         let put_owner_key = json!({"requestPut": {"key": self.owner_key, "value": encoded_owner, "lease": etcd_lease_id.to_string()}});
         // Delete the copy of the record that `forget` has kept: its list of current nodes is out of
         // date once there is an owner again.
-        let forgotten_key = encode_base64(format!("{}{NOTES_PREFIX}{FORGOTTEN}", self.key_prefix));
-        let delete_forgotten = json!({"requestDeleteRange": {"key": forgotten_key}});
-        match self.compare_and_swap(swap, &[put_owner_key, delete_forgotten]) {
+        let deleted_record_note_key =
+            encode_base64(format!("{}{NOTES_PREFIX}{FORGOTTEN}", self.key_prefix));
+        let remove_deleted_record_note =
+            json!({"requestDeleteRange": {"key": deleted_record_note_key}});
+        match self.compare_and_swap(swap, &[put_owner_key, remove_deleted_record_note]) {
             Ok((revision, _)) => {
                 let lease = Lease(revision);
                 if let Some(previous_lease) = self.lease.replace(HeldLease {

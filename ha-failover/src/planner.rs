@@ -164,7 +164,7 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
         return Err(refusal(answer_errors));
     }
     #[cfg(test)]
-    seeded::apply_fault(
+    seeded::apply_injected_fault(
         &mut planner.steps,
         &mut planner.rollback_steps,
         &mut planner.fence_evidence_needs,
@@ -300,7 +300,7 @@ impl<'a> Planner<'a> {
         remedy: impl Into<Advice>,
     ) {
         #[cfg(test)]
-        if seeded::fault_ignores_error(code) {
+        if seeded::is_error_ignored_by_injected_fault(code) {
             return;
         }
         self.findings.push(Finding::new(

@@ -57,7 +57,7 @@ impl Engine for EtcdEngine {
         self.handle_record_deletion(service);
         self.update_timing_from_kernel(cx.now, drbd, reading_age);
         self.check_drbd_safety_settings(service, cx, drbd);
-        premises::update_disk_marker(service, cx, drbd);
+        premises::update_missed_writes_marker(service, cx, drbd);
         if service.is_idle() {
             self.sync_phase_with_role(service, cx);
         }
@@ -147,7 +147,7 @@ impl Engine for EtcdEngine {
             .announced(&service.name)
             .is_some_and(|events| events.disk_lost && events.current_peers > 0)
         {
-            service.set_disk_marker(cx, true);
+            service.set_missed_writes_marker(cx, true);
         }
         if service.is_evicting() && service.is_primary {
             return self.step_while_evicting(service, cx);
@@ -457,7 +457,7 @@ impl Engine for EtcdEngine {
         let applies_without_restart =
             new_setup.session == self.setup.session && new_setup.members == self.setup.members;
         if applies_without_restart {
-            self.has_old_grace_time |= new_setup.config.grace != self.setup.config.grace;
+            self.state_machine_has_stale_grace |= new_setup.config.grace != self.setup.config.grace;
             (self.setup.config, self.setup.fence) = (new_setup.config.clone(), new_setup.fence);
             self.notes_version = 0;
         }
@@ -550,7 +550,7 @@ impl EtcdEngine {
         if must_outdate_peers {
             view.clean = Nodes::only(me);
         }
-        if !view.primary && service.disk_marker.is_set {
+        if !view.primary && service.missed_writes_marker.is_set {
             view.clean = view.clean.without(me);
         }
         // A node that the record does not list as current may take over only if it is in sync with
@@ -607,7 +607,7 @@ impl EtcdEngine {
             }
             (ServicePhase::StartFailed, false) => self.note_service_stopped(service),
             (ServicePhase::Stopped, false)
-                if self.has_old_grace_time && !self.drbd_view.primaries.is_empty() =>
+                if self.state_machine_has_stale_grace && !self.drbd_view.primaries.is_empty() =>
             {
                 self.restart_state_machine(service)
             }

@@ -38,7 +38,7 @@ const LOCAL_STATE_READ_INTERVAL: Duration = Duration::from_secs(10);
 
 /// If a hung state directory hides whether an operator's command has ended, the command counts as
 /// running until the read of the store's local state is overdue by this time.
-const UNOBSERVABLE_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+const ASSUME_COMMAND_ENDED_AFTER: Duration = Duration::from_secs(60);
 
 /// How long this node waits for a peer to take over a store that was stopped here by force, before
 /// it may start the store again itself.
@@ -68,7 +68,7 @@ impl Engine for QuorumEngine {
         if let Some(local_state) = &reading.local {
             self.local_state.clone_from(local_state);
             self.local_state_due_at = cx.now + LOCAL_STATE_READ_INTERVAL;
-        } else if cx.now > self.local_state_due_at + UNOBSERVABLE_COMMAND_TIMEOUT
+        } else if cx.now > self.local_state_due_at + ASSUME_COMMAND_ENDED_AFTER
             && self.local_state.command.take().is_some()
         {
             // The store's local state has been unreadable for too long, so assume that the
@@ -145,7 +145,7 @@ impl Engine for QuorumEngine {
     ) {
         match (ended_operation.operation, ended_operation.result) {
             (Operation::Start { .. }, Ok(_)) => {
-                (self.service_incomplete, self.promotion_refusal) = (false, None);
+                (self.service_may_be_partly_running, self.promotion_refusal) = (false, None);
                 (self.local_state.claimed, self.local_state.mounted) = (true, true);
             }
             (Operation::Start { .. }, Err(failure)) => {
@@ -159,7 +159,7 @@ impl Engine for QuorumEngine {
                 ) = (true, false, SwitchoverStage::None);
             }
             (Operation::Stop | Operation::ForceStop, Err(failure)) => {
-                self.service_incomplete = true;
+                self.service_may_be_partly_running = true;
                 service.delay_next_operation(cx.now);
                 service.note_start_or_stop_failure(cx.now, &failure.why);
             }
@@ -168,7 +168,7 @@ impl Engine for QuorumEngine {
                 self.promotion_refusal = result.err().map(|failure| failure.why)
             }
             (Operation::Examine, result) => {
-                self.service_incomplete = matches!(result, Ok(Output::Interrupted(true)))
+                self.service_may_be_partly_running = matches!(result, Ok(Output::Interrupted(true)))
             }
             _ => {}
         }

@@ -60,7 +60,10 @@ impl DrbdReader {
         let mut stores_needing_local_state = Vec::new();
         for (name, store) in stores {
             let needs_local_state_now = store.needs_local_state(cx.now);
-            store.service.schedule.reading_began(needs_local_state_now);
+            store
+                .service
+                .schedule
+                .note_drbd_reading_began(needs_local_state_now);
             stores_needing_local_state.extend(needs_local_state_now.then(|| name.clone()));
         }
         self.read_job_began_at = Some(cx.now);
@@ -99,7 +102,7 @@ impl DrbdReader {
             cx.node.fencing.clear_fence_failure(peer);
         }
         for store in stores.values_mut() {
-            store.service.schedule.reading_arrived();
+            store.service.schedule.note_drbd_reading_arrived();
         }
         (
             self.last_reading,

@@ -8,11 +8,11 @@
 //! the node's role, and the engine must not decide on the state from before it.
 
 mod cause;
-mod disk_marker;
 mod downtime;
 mod eviction;
 mod flap_guard;
 mod lock_wait;
+mod missed_writes_marker;
 mod schedule;
 mod suspicion;
 
@@ -33,12 +33,12 @@ use crate::host::{
     Deadlines, FailureKind, Job, JobId, JobResult, Name, Operation, StateFile, StoreJob, StoreSetup,
 };
 pub(super) use cause::{Cause, CauseKind};
-use disk_marker::DiskMarker;
 use downtime::DowntimeTimer;
 use eviction::Eviction;
 use flap_guard::FlapGuard;
 use lock_wait::LockWait;
-use schedule::Schedule;
+use missed_writes_marker::MissedWritesMarker;
+use schedule::StoreStepSchedule;
 
 const DRBD_UP_RETRY_DELAY: Duration = Duration::from_secs(20);
 
@@ -71,7 +71,7 @@ pub(super) struct Service {
     /// The host's network links that the containers use, or `None` if this node probes no client
     /// network for the store.
     pub(super) container_links: Option<BTreeSet<String>>,
-    pub(super) schedule: Schedule,
+    pub(super) schedule: StoreStepSchedule,
     pub(super) status: ResourceStatus,
     pub(super) deadlines: Deadlines,
     pub(super) flap_guard: FlapGuard,
@@ -84,7 +84,7 @@ pub(super) struct Service {
     pub(super) containers_killed: bool,
     /// The `isolate` and `silence` deadlines, in that order, that the host has confirmed as
     /// enforced, so that no container answers clients.
-    confirmed_deadlines: [Option<Duration>; 2],
+    enforced_isolate_and_kill_deadlines: [Option<Duration>; 2],
     /// For each connected peer whose heartbeats are missing, since when they have been expected.
     heartbeats_missing_since: BTreeMap<String, Duration>,
     /// The fault that recovery could not repair.
@@ -99,7 +99,7 @@ pub(super) struct Service {
     pub(super) agent_is_exiting: bool,
     /// A job that drops a DRBD connection is running.
     pub(super) disconnect_is_running: bool,
-    pub(super) disk_marker: DiskMarker,
+    pub(super) missed_writes_marker: MissedWritesMarker,
     /// The fault of a local disk that is still attached, but hangs or fails.
     pub(super) disk_fault: Option<String>,
     /// The peer that does not acknowledge writes and so stalls the health checks, and since when.
@@ -138,7 +138,7 @@ impl Service {
             peers: Vec::new(),
             networks: Vec::new(),
             container_links: None,
-            schedule: Schedule::default(),
+            schedule: StoreStepSchedule::default(),
             status: ResourceStatus::new(&resource.name),
             deadlines: Deadlines::default(),
             flap_guard: FlapGuard::new(&resource.name, setup.flaps.clone()),
@@ -146,7 +146,7 @@ impl Service {
             is_primary: setup.claimed,
             wants_drbd_up: !setup.handed_back,
             containers_killed: false,
-            confirmed_deadlines: [None; 2],
+            enforced_isolate_and_kill_deadlines: [None; 2],
             heartbeats_missing_since: BTreeMap::new(),
             degraded_reason: None,
             switchover_error: None,
@@ -154,7 +154,7 @@ impl Service {
             forced_recovery_active: false,
             agent_is_exiting: false,
             disconnect_is_running: false,
-            disk_marker: DiskMarker::new(setup.disk_failed),
+            missed_writes_marker: MissedWritesMarker::new(setup.disk_failed),
             disk_fault: None,
             stalling_peer: None,
             last_operation_hung: false,
@@ -283,30 +283,34 @@ impl Service {
 
     /// Notes that the host has enforced `deadline`, unless that deadline has been replaced since.
     pub(super) fn confirm_off_network(&mut self, deadline: Duration) {
-        let previously_confirmed = self.confirmed_deadlines;
+        let previously_confirmed = self.enforced_isolate_and_kill_deadlines;
         let current_deadlines = [self.deadlines.isolate, self.deadlines.silence];
-        for (confirmed, current_deadline) in
-            self.confirmed_deadlines.iter_mut().zip(current_deadlines)
+        for (confirmed, current_deadline) in self
+            .enforced_isolate_and_kill_deadlines
+            .iter_mut()
+            .zip(current_deadlines)
         {
             if current_deadline == Some(deadline) {
                 *confirmed = current_deadline;
             }
         }
-        if self.confirmed_deadlines != previously_confirmed {
+        if self.enforced_isolate_and_kill_deadlines != previously_confirmed {
             self.schedule.wake();
         }
     }
 
     /// Returns whether the host has enforced the current [`Deadlines::isolate`], and whether it has
     /// enforced the current [`Deadlines::silence`].
-    pub(super) fn enforced_deadlines(&mut self) -> [bool; 2] {
+    pub(super) fn isolation_and_kill_are_enforced(&mut self) -> [bool; 2] {
         let current_deadlines = [self.deadlines.isolate, self.deadlines.silence];
-        for (confirmed, current_deadline) in
-            self.confirmed_deadlines.iter_mut().zip(current_deadlines)
+        for (confirmed, current_deadline) in self
+            .enforced_isolate_and_kill_deadlines
+            .iter_mut()
+            .zip(current_deadlines)
         {
             confirmed.take_if(|confirmed| Some(*confirmed) != current_deadline);
         }
-        self.confirmed_deadlines
+        self.enforced_isolate_and_kill_deadlines
             .map(|confirmed| confirmed.is_some())
     }
 
@@ -454,7 +458,7 @@ impl Service {
         self.status.failed_starts += 1;
     }
 
-    /// Counts a failover towards the hourly limit. Calls with the same `attempt_id` id count only
+    /// Counts a failover towards the hourly limit. Calls with the same `attempt_id` count only
     /// once. Returns `false` if the failover would exceed the limit.
     pub(super) fn count_failover(&mut self, cx: &mut Context<'_>, attempt_id: &str) -> bool {
         let hourly_limit = self.automatic_settings().takeovers;

@@ -272,7 +272,7 @@ impl Store {
         let peer_and_agent_runs =
             |peer: &String| (peer.clone(), self.engine.peer_agent_runs(service, cx, peer));
         let agent_runs_by_peer = BTreeMap::from_iter(service.peers.iter().map(peer_and_agent_runs));
-        service.report_heartbeats(cx, |peer| agent_runs_by_peer[peer]);
+        service.update_peer_heartbeat_status(cx, |peer| agent_runs_by_peer[peer]);
         service.save_flap_counts(cx);
         if service.deadlines.silence == Some(Duration::ZERO) {
             service.evict_if_io_blocks_stop(cx);
@@ -354,7 +354,9 @@ impl Store {
                 }
             }
             StoreJob::Save(StateFile::DiskFailed(is_set)) => {
-                service.disk_marker.save_ended(cx.now, is_set, &result);
+                service
+                    .missed_writes_marker
+                    .save_ended(cx.now, is_set, &result);
                 service.schedule.wake();
             }
             StoreJob::Detach => self.health.detach_ended(service, result),

@@ -50,7 +50,7 @@ impl Agent {
         now: Duration,
         drbd: &Drbd,
         last_record: &VersionedRecord,
-        has_unused_response: bool,
+        has_response_to_act_on: bool,
     ) -> Result<Action, Refused> {
         if !drbd.primary
             && let Err(why) = self.check_fit_to_serve(drbd, last_record)
@@ -89,11 +89,11 @@ impl Agent {
         // A lease renewal is due, but one other step may go first: a request, or the local action
         // that the last response permits. Otherwise a slow engine would leave the owner time for
         // nothing but renewals.
-        let may_step_before_renewal = match self.just_written_current_nodes {
+        let may_act_before_renewal = match self.just_written_current_nodes {
             Some(_) => drbd.frozen || !drbd.serving,
             None => self.has_time_for_request_before_renewal(now),
         };
-        if has_unused_response && may_step_before_renewal {
+        if has_response_to_act_on && may_act_before_renewal {
             let is_switchover_requested = self.switchover_target.is_some();
             let step = self.next_owner_step(now, drbd, last_record);
             // Return the step instead of renewing if the step is an action other than waiting.

@@ -24,12 +24,12 @@ impl Agent {
         now: Duration,
         drbd: &Drbd,
         last_record: &VersionedRecord,
-        has_unused_response: bool,
+        has_response_to_act_on: bool,
     ) -> Result<Action, Refused> {
         let is_read_due =
             now >= self.next_request_due_at(self.record_read_at, self.standby_read_interval());
         match self.takeover_swap(now, drbd, last_record) {
-            Ok(swap) if has_unused_response || !is_read_due => {
+            Ok(swap) if has_response_to_act_on || !is_read_due => {
                 Ok(self.start_request(now, Request::Acquire(swap)))
             }
             Err(why) if !is_read_due => Err(why),

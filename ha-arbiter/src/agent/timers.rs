@@ -33,7 +33,7 @@ impl Agent {
         poll_no_later_than(self.startup_confirmation_deadline);
         poll_no_later_than(self.peer_client_lease_ends_at().unwrap_or_default());
         poll_no_later_than(self.next_request_due_at(self.record_read_at, config.renew));
-        if self.has_unused_response {
+        if self.has_response_to_act_on {
             poll_no_later_than(self.last_response_at + config.renew / 2);
         }
         match (self.pending_request, self.last_record) {

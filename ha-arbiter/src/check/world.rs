@@ -259,11 +259,11 @@ pub(crate) struct World<const N: usize> {
     hosts: [Host; N],
     /// Bit `s` is set if some acknowledged write is on exactly the disks of the node set `s`, where
     /// `s` is a result of [`node_bits`]. Writes that are on all disks are not tracked.
-    write_holder_set_mask: u8,
+    disk_sets_with_acked_writes: u8,
     faults_left: u8,
     /// A Primary's clock may still fall one second behind the others, which happens at most once in
     /// a history.
-    clock_may_lag: bool,
+    primary_clock_may_lag: bool,
     /// `None` while faults can happen. In the search for a recovery, it says whether disconnected
     /// nodes may reconnect.
     recovery_allows_reconnects: Option<bool>,
@@ -345,9 +345,9 @@ impl<const N: usize> World<N> {
         let mut world = World {
             engine,
             hosts,
-            write_holder_set_mask: 0,
+            disk_sets_with_acked_writes: 0,
             faults_left: bounds.max_faults,
-            clock_may_lag: bounds.bounded_clocks
+            primary_clock_may_lag: bounds.bounded_clocks
                 && !is_rule_broken(BrokenRule::LeaseCountedFromResponse),
             recovery_allows_reconnects: None,
         };
@@ -376,17 +376,17 @@ impl<const N: usize> World<N> {
                 .filter(|host| host.answers_clients(bounds));
             return (answering_hosts.count() > 1).then_some("two nodes answer clients");
         }
-        let current_node_bits = self
+        let nodes_recorded_as_current = self
             .engine
             .record
             .map_or(0, |record| node_bits(record.current));
         for holders in (0..Self::ALL_NODE_BITS)
-            .filter(|holders| self.write_holder_set_mask & (1 << holders) != 0)
+            .filter(|holders| self.disk_sets_with_acked_writes & (1 << holders) != 0)
         {
             if holders == 0 {
                 return Some("an acknowledged write is on no disk any more");
             }
-            if !bounds.allows_disk_failures && current_node_bits & !holders != 0 {
+            if !bounds.allows_disk_failures && nodes_recorded_as_current & !holders != 0 {
                 return Some("a node is recorded as current and lacks an acknowledged write");
             }
             for host in self.hosts.iter().filter(|host| host.acknowledges_writes()) {
@@ -439,7 +439,7 @@ impl<const N: usize> World<N> {
     /// Whether `me` lacks an acknowledged write that `peer` has.
     fn lacks_write_held_by(&self, me: Node, peer: Node) -> bool {
         (0..Self::ALL_NODE_BITS).any(|holders| {
-            self.write_holder_set_mask & (1 << holders) != 0
+            self.disk_sets_with_acked_writes & (1 << holders) != 0
                 && holders & (1 << peer.place()) != 0
                 && holders & (1 << me.place()) == 0
         })

@@ -126,7 +126,7 @@ pub(super) struct Header {
 #[derive(Clone, Debug)]
 pub(super) struct Listing {
     pub(super) header: Header,
-    pub(super) changed_keys: Vec<(Arc<str>, Entry)>,
+    pub(super) changed_keys: Vec<(Arc<str>, KeyEntry)>,
     /// The number of all keys below the prefix, changed or not. A lower number than expected shows
     /// that a key was deleted.
     pub(super) total_key_count: u64,
@@ -134,7 +134,7 @@ pub(super) struct Listing {
 
 /// The value of an etcd key, with the revision of its last write and its lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(super) struct KeyEntry {
     pub(super) value: Arc<str>,
     pub(super) revision: u64,
     pub(super) lease: Option<LeaseId>,

@@ -62,7 +62,7 @@ pub(super) struct Http {
     known_cluster: Option<Known>,
     /// The put request that marks etcd as restored, for the nodes that cannot detect the restore
     /// themselves. It is cleared once it has been sent.
-    pub(super) request_to_report_restore: Option<Value>,
+    pub(super) put_restore_marker_request: Option<Value>,
     /// An operation that changes no key. Adding it to a read transaction sends that transaction
     /// through etcd's Raft log, so that its result cannot be stale.
     pub(super) barrier_operation: Option<Value>,
@@ -161,7 +161,7 @@ impl Http {
             auth_disabled: false,
             barrier_operation: None,
             known_cluster: options.known_cluster,
-            request_to_report_restore: None,
+            put_restore_marker_request: None,
         })
     }
 
@@ -499,10 +499,10 @@ impl Http {
         if !self.known_cluster.is_some_and(|known| known.restored) {
             return Ok(());
         }
-        if let Some(put_request) = self.request_to_report_restore.take()
+        if let Some(put_request) = self.put_restore_marker_request.take()
             && self.send("kv/put", &put_request, Retry::Yes).is_err()
         {
-            self.request_to_report_restore = Some(put_request);
+            self.put_restore_marker_request = Some(put_request);
         }
         Err(restored_error())
     }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::call::{
-    Call, Change, Command, Entry, Header, LeaseId, Listing, Operation, Reply, Response,
+    Call, Change, Command, Header, KeyEntry, LeaseId, Listing, Operation, Reply, Response,
 };
 
 /// Answers [`Call`]s as etcd does, for one prefix, on the caller's clock. A clone of this value can
 /// stand for a backup of etcd.
 #[derive(Clone, Debug, Default)]
 pub struct InMemory {
-    keys: BTreeMap<Arc<str>, Entry>,
+    keys: BTreeMap<Arc<str>, KeyEntry>,
     /// The length and the expiry time of each lease.
     leases: BTreeMap<LeaseId, (Duration, Duration)>,
     last_lease_id: i64,
@@ -120,7 +120,7 @@ impl InMemory {
             match operation {
                 Operation::Put(key, value, lease) => self.keys.insert(
                     key,
-                    Entry {
+                    KeyEntry {
                         value,
                         revision,
                         lease,

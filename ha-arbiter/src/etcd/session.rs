@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::call::{Call, Change, Command, Entry, LeaseId, Operation, Read, Reply, Response};
+use super::call::{Call, Change, Command, KeyEntry, LeaseId, Operation, Read, Reply, Response};
 use super::{Known, NOTES_PREFIX, Note, suitability};
 use crate::engine::{Answer, Request};
 use crate::error::{Error, ErrorKind, Result};
@@ -120,7 +120,7 @@ pub struct Session<T> {
     /// through etcd's log, to tell a stale read from a restore.
     last_read_had_older_revision: bool,
     /// The times of the first and the last successful read since etcd was last unreachable.
-    successful_reads_span: Option<(Duration, Duration)>,
+    first_and_last_successful_read_at: Option<(Duration, Duration)>,
     /// Each renewal and each write includes a sign of life. See [`Session::show_renewals`].
     renewals_write_alive_key: bool,
     wants_fence_lock: bool,
@@ -166,7 +166,7 @@ enum Task {
     /// The first step of [`Session::forget`], which reads the record.
     ReadRecordToForget,
     /// The second step of [`Session::forget`], which replaces this record by a note.
-    ForgetRecord(Entry),
+    ForgetRecord(KeyEntry),
     /// Deletes the record without keeping it, for [`Session::discard`].
     DiscardRecord,
 }
@@ -209,7 +209,7 @@ impl<T> Session<T> {
             lease_refusal: None,
             overlong_granted_lease: None,
             last_read_had_older_revision: false,
-            successful_reads_span: None,
+            first_and_last_successful_read_at: None,
             renewals_write_alive_key: false,
             wants_fence_lock: false,
             released_fence_lock_revision: 0,
@@ -448,7 +448,7 @@ impl<T> Session<T> {
     /// failed, or the next one is overdue.
     #[must_use]
     pub fn reachable_since(&self) -> Option<Duration> {
-        let (first_read_at, last_read_at) = self.successful_reads_span?;
+        let (first_read_at, last_read_at) = self.first_and_last_successful_read_at?;
         (self.now <= last_read_at + self.config.renewal_interval + self.config.request_timeout)
             .then_some(first_read_at)
     }
@@ -456,7 +456,7 @@ impl<T> Session<T> {
     /// Whether this node held the [fence lock](Self::want_fence_lock) at the last read.
     #[must_use]
     pub fn holds_fence_lock(&self) -> bool {
-        let is_our_lock = |lock: &Entry| {
+        let is_our_lock = |lock: &KeyEntry| {
             lock.value == self.config.node_name
                 && lock.revision != self.released_fence_lock_revision
         };

@@ -41,7 +41,7 @@ impl Facts {
         let omitted = self
             .store
             .iter()
-            .flat_map(|it| it.containers_still_omitted(resource, &self.lxcpath));
+            .flat_map(|it| it.containers_still_unplaced(resource, &self.lxcpath));
         all.extend(omitted.map(|container| omitted_container(&container, resource, node)));
         all.extend(self.small_metadata());
         all.extend(self.damage());

@@ -19,7 +19,7 @@ use crate::model::facts::{
     Disk, Drbd, Link, PeerFacts, PeerVolume, Protocol, QuorumFacts, Replication, Role, VolumeFacts,
 };
 use crate::placement::listed;
-use crate::state::ledger::Received;
+use crate::state::ledger::ReceivedDataCounters;
 use crate::state::verify;
 
 /// How long the number of differing blocks must stay the same before it is used. It is updated
@@ -29,7 +29,10 @@ const AT_REST: Duration = Duration::from_secs(3);
 
 /// What a standby has received from all its peers; `None` if the generation of a disk is unknown.
 /// This counts the writes to its disks, because DRBD 9 resets a connection's counters when it is lost.
-pub(super) fn received(resource: &drbd_nl::Resource, boot_id: &str) -> Option<Received> {
+pub(super) fn received(
+    resource: &drbd_nl::Resource,
+    boot_id: &str,
+) -> Option<ReceivedDataCounters> {
     let mut generations = Vec::new();
     for device in &resource.devices {
         let statistics = &device.statistics;
@@ -41,7 +44,7 @@ pub(super) fn received(resource: &drbd_nl::Resource, boot_id: &str) -> Option<Re
         generations.push(statistics.bm_writes);
     }
     let volumes = resource.devices.iter();
-    Some(Received {
+    Some(ReceivedDataCounters {
         boot_id: boot_id.to_owned(),
         sectors: volumes.fold(0, |sum, v| sum.saturating_add(v.statistics.written.0)),
         generations,

@@ -245,7 +245,7 @@ impl Node {
         // Of a resync to this node, in this boot, since which none has begun.
         facts.resync_ended = read_reports(CURRENT_DIR).max();
         let received = running.and_then(|it| super::drbd::received(it, &facts.boot_id));
-        let counts = received.zip(facts.ledger.received_count_in_boot(&facts.boot_id));
+        let counts = received.zip(facts.ledger.received_counters_in_boot(&facts.boot_id));
         facts.received_writes = counts.is_some_and(|(now, then)| now.has_writes_since(then));
         // The links spare most calls a look into the state directory.
         let is_linked = |dir| existing_reports(dir).next().is_some();
@@ -254,7 +254,8 @@ impl Node {
             facts.damaged = facts.damage_verdict.as_ref().map(|it| it.since.clone());
             facts.refused_as_source = self.has_refused_as_source(std::time::UNIX_EPOCH);
         }
-        let recorded = || is_linked(crate::state::guards::AHEAD_DIR).then(|| self.diverged())?;
+        let recorded =
+            || is_linked(crate::state::guards::AHEAD_OF_PEER_LINKS_DIR).then(|| self.diverged())?;
         facts.split_brain = match &drbd {
             // DRBD calls the nodes connected while its handler refuses the resync.
             Some(drbd) if drbd.connected() => (!drbd.settled()).then(recorded).flatten(),

@@ -55,7 +55,7 @@ pub fn on_event(
     let files = || GuardFiles::find_by_drbd_name(object).map(|it| GuardFiles { peer, ..it });
     let evidence = match event {
         "before-resync-source" if files()?.has_split_brain_with_other_peer() => {
-            GuardEvent::BecomesSourceOfThird
+            GuardEvent::BecomesSourceForThirdNode
         }
         "before-resync-source" => GuardEvent::BecomesSource,
         "before-resync-target" => GuardEvent::BecomesTarget,
@@ -146,8 +146,8 @@ impl Node {
     }
 
     /// Like [`Node::record_lead`], but only until the next boot, so that it works while the state directory hangs.
-    pub(super) fn link_ahead_record(&self) -> Performed<()> {
-        self.protect_lead(|| self.stored(GuardFiles::link_ahead_record))
+    pub(super) fn mark_ahead_of_peer_until_reboot(&self) -> Performed<()> {
+        self.protect_lead(|| self.stored(GuardFiles::mark_ahead_of_peer_until_reboot))
     }
 
     fn protect_lead(&self, protect: impl FnOnce() -> Performed<()>) -> Performed<()> {

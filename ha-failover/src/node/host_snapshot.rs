@@ -129,7 +129,7 @@ impl HostSnapshot {
             helper_reports: [
                 CURRENT_DIR,
                 SPLIT_BRAIN_DIR,
-                crate::state::guards::AHEAD_DIR,
+                crate::state::guards::AHEAD_OF_PEER_LINKS_DIR,
                 crate::state::damage::DIR,
                 crate::state::resync_markers::UNCONFIRMED_RESYNC_DIR,
             ]

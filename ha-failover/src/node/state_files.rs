@@ -98,7 +98,7 @@ impl Node {
         let Some(now) = resource.and_then(|it| super::drbd::received(it, &self.boot_id)) else {
             return;
         };
-        let earlier = ledger.received_count_in_boot(&self.boot_id);
+        let earlier = ledger.received_counters_in_boot(&self.boot_id);
         if !earlier.is_some_and(|earlier| earlier.writes_seen || earlier.is_comparable_to(&now)) {
             ledger.received = Some(now);
         }

@@ -15,8 +15,8 @@ pub(super) fn deactivate_hook_step(resource: &Resource) -> Option<Step> {
 
 impl Planner<'_> {
     /// Adds the step that runs the `activate` hook, if the placement has that hook. With
-    /// `stays_after_failure`, the node becomes active even if the hook fails.
-    pub(super) fn add_activate_hook(&mut self, stays_after_failure: bool) {
+    /// `stays_active_after_failure`, the node becomes active even if the hook fails.
+    pub(super) fn add_activate_hook(&mut self, stays_active_after_failure: bool) {
         let hooks = &self.resource.hooks;
         if hooks.activate.is_none() {
             return;
@@ -32,7 +32,7 @@ impl Planner<'_> {
             self.add_rollback(rollback_from_step, &Action::ActivateHook);
         }
         self.add_downtime_step(Action::ActivateHook, hooks.step_deadline())
-            .stays = stays_after_failure;
+            .stays = stays_active_after_failure;
     }
 
     /// Adds a step that reruns the `activate` hook on the active node, if the hook has failed or

@@ -19,7 +19,7 @@ pub(crate) enum Fault {
     /// The rollback omits the steps whose action has this name.
     DoesNotUndo(&'static str),
     /// The plan requires evidence for only the first of several nodes that must be off.
-    ProvesOne,
+    RequiresEvidenceForFirstNodeOnly,
 }
 
 /// Makes the planner commit `fault` on this thread, until this is called with `None`.
@@ -28,12 +28,12 @@ pub(crate) fn inject_planner_fault(fault: Option<Fault>) {
 }
 
 /// Whether the fault that a test has injected makes the planner ignore errors with this code.
-pub(super) fn fault_ignores_error(code: Code) -> bool {
+pub(super) fn is_error_ignored_by_injected_fault(code: Code) -> bool {
     INJECTED_FAULT.get() == Some(Fault::Ignores(code))
 }
 
 /// Removes from a finished plan the step, rollback entry or evidence that the seeded fault omits.
-pub(super) fn apply_fault(
+pub(super) fn apply_injected_fault(
     steps: &mut Vec<Step>,
     rollback_steps: &mut Vec<Undo>,
     evidence_needs: &mut Vec<EvidenceNeed>,
@@ -41,7 +41,7 @@ pub(super) fn apply_fault(
     match INJECTED_FAULT.get() {
         Some(Fault::Omits(name)) => steps.retain(|s| s.action.name() != name),
         Some(Fault::DoesNotUndo(name)) => rollback_steps.retain(|u| u.action.name() != name),
-        Some(Fault::ProvesOne) => evidence_needs.truncate(1),
+        Some(Fault::RequiresEvidenceForFirstNodeOnly) => evidence_needs.truncate(1),
         Some(Fault::Ignores(_)) | None => {}
     }
 }

@@ -34,7 +34,7 @@ impl Planner<'_> {
         is_takeover: bool,
         can_fail_back: bool,
     ) {
-        let stays_after_failure = match self.resource.start_failed {
+        let stays_active_after_failure = match self.resource.start_failed {
             Some(StartFailed::Stay) => true,
             Some(StartFailed::Undo) => false,
             None => !can_fail_back,
@@ -61,7 +61,7 @@ impl Planner<'_> {
         }
         self.add_downtime_step(Action::VerifyStore, QUICK_STEP_DEADLINE);
         self.add_downtime_step(Action::CheckContainers, QUICK_STEP_DEADLINE)
-            .stays = stays_after_failure;
+            .stays = stays_active_after_failure;
         let claim_step_index = self.steps.len();
         self.mark_irreversible(Irreversible::Epoch);
         self.add_downtime_step(
@@ -70,7 +70,7 @@ impl Planner<'_> {
             },
             QUICK_STEP_DEADLINE,
         );
-        self.add_activate_hook(stays_after_failure);
+        self.add_activate_hook(stays_active_after_failure);
         for container in &resource.containers {
             // A container that is marked as kept stopped gets no steps. The mark cannot be read
             // while the store is unmounted, so the steps are then planned anyway, and check the
@@ -93,7 +93,7 @@ impl Planner<'_> {
                 continue;
             } else {
                 let step = self.add_reversible_step(start_action, container.start_deadline);
-                step.stays = stays_after_failure;
+                step.stays = stays_active_after_failure;
                 step.waits_for.clone_from(&waits_for);
                 // The addresses are announced before the health check, which may come from another
                 // host.
@@ -109,7 +109,7 @@ impl Planner<'_> {
             if container.ready.is_some() {
                 let await_ready_action = Action::AwaitReady { name: name.clone() };
                 let step = self.add_downtime_step(await_ready_action, container.start_deadline);
-                step.stays = stays_after_failure;
+                step.stays = stays_active_after_failure;
                 step.waits_for.clone_from(&waits_for);
             }
             if !is_running && !container.start_delay.is_zero() && resource.is_awaited(container) {

@@ -593,7 +593,7 @@ const FAULTS: &[Fault] = &[
     Fault::DoesNotUndo("promote"),
     Fault::DoesNotUndo("mount"),
     Fault::DoesNotUndo("start-container"),
-    Fault::ProvesOne,
+    Fault::RequiresEvidenceForFirstNodeOnly,
 ];
 
 #[test]

@@ -32,13 +32,13 @@ use crate::base::files::{read_json, write_json};
 use crate::base::runtime;
 pub(crate) use transitions::{DamageSuspicion, GuardEvent, Guards, Transition, UnreplicatedWrites};
 
-/// The runtime directory with the links to each resource's [`AHEAD_FILE`]. A link alone already
-/// marks the replica as having writes that its peer lacks, even while the file is missing.
-pub(crate) const AHEAD_DIR: &str = runtime_path!("ahead");
-const AHEAD_FILE: &str = "ahead.json";
+/// The runtime directory with the links to each resource's [`AHEAD_OF_PEER_FILE`]. A link alone
+/// already marks the replica as having writes that its peer lacks, even while the file is missing.
+pub(crate) const AHEAD_OF_PEER_LINKS_DIR: &str = runtime_path!("ahead");
+const AHEAD_OF_PEER_FILE: &str = "ahead.json";
 
-/// The content of [`AHEAD_FILE`]. The file exists while this replica has writes that its peer
-/// lacks.
+/// The content of [`AHEAD_OF_PEER_FILE`]. The file exists while this replica has writes that its
+/// peer lacks.
 #[derive(Debug, Serialize, Deserialize)]
 struct UnreplicatedWritesRecord {
     version: u32,
@@ -63,7 +63,7 @@ impl GuardFiles {
     /// Finds a resource's records through the links for `object`, a resource name or minor. Returns
     /// `None` if there is no link, which means that the resource has no record.
     pub(crate) fn find_by_drbd_name(object: &str) -> Option<Self> {
-        Self::find_by_links_in(&[AHEAD_DIR, damage::DIR], object)
+        Self::find_by_links_in(&[AHEAD_OF_PEER_LINKS_DIR, damage::DIR], object)
     }
 
     fn find_by_links_in(dirs: &[&str], object: &str) -> Option<Self> {
@@ -126,7 +126,11 @@ impl GuardFiles {
     /// confirmed as this resource's. Such a link would hide this resource's records from the
     /// usermode helper.
     pub(crate) fn remove_inherited_links(&self, minors: &BTreeSet<u32>) -> io::Result<()> {
-        for dir in [AHEAD_DIR, damage::DIR, unjudged::UNJUDGED_VERIFY_DIR] {
+        for dir in [
+            AHEAD_OF_PEER_LINKS_DIR,
+            damage::DIR,
+            unjudged::UNJUDGED_VERIFY_DIR,
+        ] {
             for minor in minors {
                 let link = runtime::resolve(dir).join(format!("minor-{minor}"));
                 if link.is_symlink()
@@ -158,8 +162,8 @@ impl GuardFiles {
 
     /// Marks the replica as ahead of its peer until the next boot, so that no resync overwrites it.
     /// Only the runtime links are created, so this works even while the state directory hangs.
-    pub(crate) fn link_ahead_record(&self) -> io::Result<()> {
-        self.create_helper_links(AHEAD_DIR, AHEAD_FILE)
+    pub(crate) fn mark_ahead_of_peer_until_reboot(&self) -> io::Result<()> {
+        self.create_helper_links(AHEAD_OF_PEER_LINKS_DIR, AHEAD_OF_PEER_FILE)
     }
 
     /// Creates the links to the records that exist, so that the usermode helper finds them after a
@@ -172,14 +176,15 @@ impl GuardFiles {
     /// Returns the time at which a split brain was recorded, if it has not been resolved.
     pub(crate) fn split_brain_recorded_at(&self) -> Option<String> {
         let record: UnreplicatedWritesRecord =
-            read_json(&self.state_dir.join(AHEAD_FILE)).ok()??;
+            read_json(&self.state_dir.join(AHEAD_OF_PEER_FILE)).ok()??;
         record.diverged
     }
 
     /// Whether a split brain is recorded with a node other than `self.peer`, for which DRBD has
     /// called the usermode helper.
     pub(crate) fn has_split_brain_with_other_peer(&self) -> bool {
-        let record = read_json::<UnreplicatedWritesRecord>(&self.state_dir.join(AHEAD_FILE));
+        let record =
+            read_json::<UnreplicatedWritesRecord>(&self.state_dir.join(AHEAD_OF_PEER_FILE));
         let split_brain_peer = record.ok().flatten().and_then(|it| it.peer);
         split_brain_peer
             .zip(self.peer)
@@ -187,11 +192,11 @@ impl GuardFiles {
     }
 
     fn read_records(&self) -> Guards {
-        let has_ahead_link = !self.existing_own_links(AHEAD_DIR).is_empty();
+        let has_ahead_of_peer_link = !self.existing_own_links(AHEAD_OF_PEER_LINKS_DIR).is_empty();
         let unreplicated_writes =
-            match read_json::<UnreplicatedWritesRecord>(&self.state_dir.join(AHEAD_FILE)) {
+            match read_json::<UnreplicatedWritesRecord>(&self.state_dir.join(AHEAD_OF_PEER_FILE)) {
                 Ok(Some(record)) if record.diverged.is_some() => UnreplicatedWrites::Diverged,
-                Ok(None) if !has_ahead_link => UnreplicatedWrites::None,
+                Ok(None) if !has_ahead_of_peer_link => UnreplicatedWrites::None,
                 _ => UnreplicatedWrites::Ahead,
             };
         // If the lookup of the damage verdict's file fails, the file is assumed to exist, so that a
@@ -241,20 +246,22 @@ impl GuardFiles {
             (_, DamageSuspicion::None) => self.remove_record(damage::DIR, damage::VERDICT_FILE)?,
             _ => self.create_helper_links(damage::DIR, damage::VERDICT_FILE)?,
         }
-        let path = self.state_dir.join(AHEAD_FILE);
+        let path = self.state_dir.join(AHEAD_OF_PEER_FILE);
         match (
             old_guards.unreplicated_writes,
             new_guards.unreplicated_writes,
         ) {
             (UnreplicatedWrites::None, UnreplicatedWrites::None) => Ok(()),
-            (_, UnreplicatedWrites::None) => self.remove_record(AHEAD_DIR, AHEAD_FILE),
+            (_, UnreplicatedWrites::None) => {
+                self.remove_record(AHEAD_OF_PEER_LINKS_DIR, AHEAD_OF_PEER_FILE)
+            }
             _ if old_guards.unreplicated_writes == new_guards.unreplicated_writes
                 && path.exists() =>
             {
-                self.create_helper_links(AHEAD_DIR, AHEAD_FILE)
+                self.create_helper_links(AHEAD_OF_PEER_LINKS_DIR, AHEAD_OF_PEER_FILE)
             }
             _ => {
-                self.create_helper_links(AHEAD_DIR, AHEAD_FILE)?;
+                self.create_helper_links(AHEAD_OF_PEER_LINKS_DIR, AHEAD_OF_PEER_FILE)?;
                 let record = UnreplicatedWritesRecord {
                     version: 1,
                     diverged: (new_guards.unreplicated_writes == UnreplicatedWrites::Diverged)

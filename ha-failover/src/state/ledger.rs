@@ -113,7 +113,7 @@ pub struct Ledger {
     /// count later shows that replicated writes arrive, and so that the standby is current. Nothing
     /// else would show it, because DRBD calls no handler if it connects without a resync.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) received: Option<Received>,
+    pub(crate) received: Option<ReceivedDataCounters>,
     /// The record which shows that this replica lacks acknowledged writes. Cleared after a resync.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outdated: Option<String>,
@@ -153,7 +153,7 @@ impl Ledger {
     }
 
     /// Returns the count of received sectors, if it was recorded during the boot `boot_id`.
-    pub(crate) fn received_count_in_boot(&self, boot_id: &str) -> Option<&Received> {
+    pub(crate) fn received_counters_in_boot(&self, boot_id: &str) -> Option<&ReceivedDataCounters> {
         let received = self.received.as_ref();
         received.filter(|it| it.boot_id == boot_id && !boot_id.is_empty())
     }
@@ -161,7 +161,7 @@ impl Ledger {
 
 /// One reading of DRBD's counters of the data that a resource has received from all its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedDataCounters {
     /// The boot during which the count was read. DRBD restarts the count at each boot.
     pub(crate) boot_id: String,
     pub(crate) sectors: u64,
@@ -174,7 +174,7 @@ pub(crate) struct Received {
     pub(crate) writes_seen: bool,
 }
 
-impl Received {
+impl ReceivedDataCounters {
     /// Whether both counts were read in the same boot, with no resync between them.
     pub(crate) fn is_comparable_to(&self, other: &Self) -> bool {
         self.boot_id == other.boot_id && self.generations == other.generations
@@ -298,7 +298,7 @@ impl OwnerRecord {
         }
         let previously_placed =
             Vec::<PlacedContainer>::deserialize(&self.placement["containers"]).unwrap_or_default();
-        let mut containers = self.containers_still_omitted(resource, containers_in_store);
+        let mut containers = self.containers_still_unplaced(resource, containers_in_store);
         containers.extend(unplaced_containers(
             previously_placed.iter().map(|it| &it.name),
             resource,
@@ -309,7 +309,7 @@ impl OwnerRecord {
 
     /// Returns the containers of [`OwnerRecord::omitted`] that are still among
     /// `containers_in_store`, and still missing from the placement of `resource`.
-    pub(crate) fn containers_still_omitted(
+    pub(crate) fn containers_still_unplaced(
         &self,
         resource: &Resource,
         containers_in_store: &[String],

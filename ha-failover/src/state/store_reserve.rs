@@ -23,7 +23,7 @@ const XATTR_VALUE_BYTES: usize = 3800;
 
 /// Returns the path of one file of the reserve. Piece 0 reserves data space, and the others reserve
 /// metadata space.
-fn piece_path(dir: &Path, number: u64) -> PathBuf {
+fn reserve_file_path(dir: &Path, number: u64) -> PathBuf {
     match number {
         0 => dir.join(RESERVE_FILE_NAME),
         _ => dir.join(format!("{RESERVE_FILE_NAME}.{number}")),
@@ -47,7 +47,7 @@ fn total_and_free_bytes(dir: &Path) -> io::Result<(u64, u64)> {
 /// Btrfs, and only while there is ample free space.
 pub(crate) fn replenish(dir: &Path) -> io::Result<()> {
     let create_piece_if_missing = |number, allocate: &dyn Fn(&File, &Path) -> io::Result<()>| {
-        let path = piece_path(dir, number);
+        let path = reserve_file_path(dir, number);
         if path.exists() {
             return Ok(());
         }
@@ -84,7 +84,7 @@ pub(crate) fn release_one_piece(dir: &Path) -> bool {
 }
 
 fn remove_piece_file(dir: &Path, number: u64) -> bool {
-    let was_removed = fs::remove_file(piece_path(dir, number)).is_ok();
+    let was_removed = fs::remove_file(reserve_file_path(dir, number)).is_ok();
     if was_removed {
         // The file system is synced, because Btrfs reuses freed space only after a commit.
         let _ = File::open(dir).map(nix::unistd::syncfs);

@@ -313,7 +313,7 @@ impl EtcdEngine {
         {
             return self.restart_state_machine(service);
         }
-        self.use_fence_device(service, cx, refusal);
+        self.request_power_action_if_needed(service, cx, refusal);
         let is_switching_over = self.switchover_target().is_some();
         if refusal != Some(Refused::NoAnswer) {
             service.status.why = refusal.map(|refusal| refusal.as_str().to_owned());

@@ -102,15 +102,15 @@ impl EtcdEngine {
         // A peer cannot take over until a whole lease after it was last connected to this Primary.
         // The containers need not be killed before that time, which lets a clean stop continue even
         // if the lease in etcd ends earlier.
-        let lease_end_by_connection =
+        let earliest_peer_takeover_at =
             self.all_peers_connected_at + self.timing.lease.saturating_sub(self.timing.margin);
         service.deadlines.silence = Some(match self.stop_urgency {
             StopUrgency::Now => Duration::ZERO,
             _ => lease_end
-                .max(lease_end_by_connection)
+                .max(earliest_peer_takeover_at)
                 .saturating_sub(CONTAINER_KILL_LEAD_TIME),
         });
-        let [isolation_is_enforced, kill_is_enforced] = service.enforced_deadlines();
+        let [isolation_is_enforced, kill_is_enforced] = service.isolation_and_kill_are_enforced();
         if isolation_is_enforced && self.stop_urgency == StopUrgency::None {
             service.deadlines.silence = None;
         }

@@ -25,7 +25,7 @@ use crate::supervisor::service::Service;
 const SILENCE_BEFORE_FENCING: Duration = Duration::from_secs(14);
 
 impl EtcdEngine {
-    pub(super) fn use_fence_device(
+    pub(super) fn request_power_action_if_needed(
         &mut self,
         service: &mut Service,
         cx: &mut Context<'_>,

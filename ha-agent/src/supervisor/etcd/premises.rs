@@ -4,7 +4,7 @@
 //! acknowledge writes that its standby lacks. `may_lose_writes` must then be set, so that the
 //! engine records the standby as outdated and no automatic failover loses those writes.
 //!
-//! The disk marker is cleared only when the local disk has every acknowledged write again.
+//! The missed-writes marker is cleared only when the local disk has every acknowledged write again.
 
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ impl EtcdEngine {
             }),
         };
         self.may_lose_writes = unsafe_setting_text.is_some();
-        let why_connection_cannot_renew = if drbd.two_primaries {
+        let why_lease_renewal_needs_etcd = if drbd.two_primaries {
             "the kernel allows two Primaries"
         } else {
             "the kernel's ping-int and ping-timeout are too long for the lease"
@@ -64,7 +64,7 @@ impl EtcdEngine {
             lease_renewal_needs_etcd.then(|| {
                 kernel::explain_setting_problem(
                     resource_name,
-                    why_connection_cannot_renew,
+                    why_lease_renewal_needs_etcd,
                     "the service stops when etcd is unreachable",
                 )
             })
@@ -96,8 +96,12 @@ impl EtcdEngine {
 
 /// Marks the local disk as having missed writes when DRBD continues without it, and clears the
 /// marker when the disk has all writes again.
-pub(super) fn update_disk_marker(service: &mut Service, cx: &mut Context<'_>, drbd: &Drbd) {
-    let marker = &service.disk_marker;
+pub(super) fn update_missed_writes_marker(
+    service: &mut Service,
+    cx: &mut Context<'_>,
+    drbd: &Drbd,
+) {
+    let marker = &service.missed_writes_marker;
     let has_up_to_date_peer = drbd.copies().any(|(_, peer)| peer.is_up_to_date());
     let local_disk_is_lost = drbd
         .volumes
@@ -105,5 +109,5 @@ pub(super) fn update_disk_marker(service: &mut Service, cx: &mut Context<'_>, dr
         .any(|volume| matches!(volume.disk, Disk::Diskless | Disk::Failed | Disk::Detaching));
     let disk_has_missed_writes = (local_disk_is_lost && has_up_to_date_peer)
         || (marker.is_set && (marker.detach_is_pending || !drbd.has_newest_data()));
-    service.set_disk_marker(cx, disk_has_missed_writes);
+    service.set_missed_writes_marker(cx, disk_has_missed_writes);
 }

@@ -271,12 +271,12 @@ impl EtcdEngine {
         // This marker identifies the record's deletion, so that manual mode is entered only once
         // for each deletion. It is the revision of the `forgotten` note that the deletion leaves in
         // etcd, because this node may never have seen the record itself.
-        let deletion_marker = Some(self.notes.deleted_record_note_revision.to_string());
+        let record_deletion_id = Some(self.notes.deleted_record_note_revision.to_string());
         let status_text =
-            if self.setup.manual_marker == deletion_marker && self.setup.known.is_none() {
+            if self.setup.manual_marker == record_deletion_id && self.setup.known.is_none() {
                 self.notes.disarmed.as_ref().map(Disarmed::line)
             } else {
-                self.enter_manual_mode(service, cx, deletion_marker);
+                self.enter_manual_mode(service, cx, record_deletion_id);
                 self.manual_mode_entry_error.clone()
             };
         service.status.set_state(
@@ -292,13 +292,13 @@ impl EtcdEngine {
         &mut self,
         service: &Service,
         cx: &mut Context<'_>,
-        deletion_marker: Option<String>,
+        record_deletion_id: Option<String>,
     ) {
         if !std::mem::replace(&mut self.entering_manual_mode, true) {
             let deleted_record = self.notes.deleted_record.as_ref();
             let has_all_writes =
                 deleted_record.map(|record| record.current.iter().any(|node| node == cx.me()));
-            let has_all_writes = if service.disk_marker.is_set {
+            let has_all_writes = if service.missed_writes_marker.is_set {
                 Some(false)
             } else {
                 has_all_writes
@@ -307,7 +307,7 @@ impl EtcdEngine {
                 cx,
                 StoreJob::Save(StateFile::EnterManual {
                     has_all: has_all_writes,
-                    marker: deletion_marker,
+                    marker: record_deletion_id,
                 }),
             );
         }

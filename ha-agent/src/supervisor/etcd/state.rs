@@ -105,7 +105,7 @@ pub(crate) struct EtcdEngine {
     /// machine is ignored.
     pub(super) state_machine_incarnation: u64,
     /// The state machine still uses the grace time of an earlier placement, and must be replaced.
-    pub(super) has_old_grace_time: bool,
+    pub(super) state_machine_has_stale_grace: bool,
     pub(super) phase: ServicePhase,
     pub(super) stop_urgency: StopUrgency,
     /// DRBD's state in the last reading, as the input of the state machine.
@@ -226,7 +226,7 @@ impl EtcdEngine {
             setup: setup.clone(),
             state_machine: None,
             state_machine_incarnation: 0,
-            has_old_grace_time: false,
+            state_machine_has_stale_grace: false,
             phase: if store.claimed && !store.interrupted {
                 ServicePhase::Running
             } else {
@@ -294,7 +294,7 @@ impl EtcdEngine {
     pub(super) fn start_state_machine(&mut self, last_renewal_at: Duration) -> &mut Agent {
         self.state_machine_incarnation += 1;
         (
-            self.has_old_grace_time,
+            self.state_machine_has_stale_grace,
             self.record_revision_when_peer_was_off,
         ) = (false, None);
         self.state_machine.insert(

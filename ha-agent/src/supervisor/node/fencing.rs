@@ -117,13 +117,13 @@ impl Fencing {
             _ => !device.misreports_power && device.power_on_attempt.action.is_none(),
         };
         let attempt = device.attempt_for(action);
-        let job_begins =
+        let power_job_will_start =
             has_no_conflict && !attempt.job_is_running && now >= attempt.next_attempt_at;
-        if job_begins {
+        if power_job_will_start {
             attempt.action.get_or_insert(action);
             attempt.waiting_stores.push(store.clone());
         }
-        job_begins
+        power_job_will_start
     }
 
     pub(crate) fn due_jobs(&mut self, now: Duration) -> Vec<Job> {

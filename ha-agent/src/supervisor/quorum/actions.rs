@@ -70,7 +70,7 @@ impl QuorumEngine {
         // The containers were killed at a deadline, but this node may keep the store after all, so
         // the service must be started again.
         if service.is_idle() && std::mem::take(&mut service.containers_killed) {
-            (self.service_incomplete, self.observation.whole) = (true, false);
+            (self.service_may_be_partly_running, self.observation.whole) = (true, false);
         }
         let action = self.poll_state_machine(service, cx.now, self.observation);
         if action != Action::LetGo && has_given_up_connecting(drbd) {
@@ -146,7 +146,7 @@ impl QuorumEngine {
             && (self.observation.primary || self.may_promote(service, cx))
             && cx.take_start_slot(&service.name)
         {
-            self.service_incomplete = true;
+            self.service_may_be_partly_running = true;
             let start_reason = service
                 .failover_reason()
                 .map(|disconnect_text| {

@@ -58,7 +58,7 @@ pub(crate) struct QuorumEngine {
     pub(super) serves_with_quorum: bool,
     /// The service may be only partly running, because the last start has not completed or
     /// containers were stopped since.
-    pub(super) service_incomplete: bool,
+    pub(super) service_may_be_partly_running: bool,
     /// A command or a failed switchover has worked on the store. The operation journal must be read
     /// to learn whether that work was interrupted.
     pub(super) needs_journal_check: bool,
@@ -112,7 +112,7 @@ impl QuorumEngine {
             quorum_setting_problem: None,
             disarmed_mode_queries: DisarmedModeQueries::default(),
             serves_with_quorum: false,
-            service_incomplete: store.interrupted,
+            service_may_be_partly_running: store.interrupted,
             needs_journal_check: false,
             stopped_by_agent: false,
             promotion_refusal: None,
@@ -158,7 +158,9 @@ impl QuorumEngine {
             uncounted: self.vote_tracker.own_vote_is_in_doubt(),
             waits: !drbd_has_quorum && drbd.quorum.as_ref().is_some_and(|quorum| quorum.suspends),
             left: (local_state.claimed && !self.stopped_by_agent) || local_state.mounted,
-            whole: local_state.claimed && local_state.mounted && !self.service_incomplete,
+            whole: local_state.claimed
+                && local_state.mounted
+                && !self.service_may_be_partly_running,
             served: drbd.primary_peer().is_some(),
             preferred: u32::try_from(more_preferred_nodes.count()).unwrap_or(u32::MAX),
         }

@@ -76,9 +76,10 @@ impl VoteTracker {
                 .fold(0, |combined, uuid| combined.rotate_left(1) ^ (uuid >> 1)),
         };
         self.vote_state.poll(now, self.detection_time, &pair_state);
-        let counted_generation = self.vote_state.sure_of();
-        (self.saved_generation.replace(counted_generation) != Some(counted_generation))
-            .then_some(StateFile::Vote(counted_generation))
+        let generation_with_sure_vote = self.vote_state.sure_of();
+        (self.saved_generation.replace(generation_with_sure_vote)
+            != Some(generation_with_sure_vote))
+        .then_some(StateFile::Vote(generation_with_sure_vote))
     }
 
     /// Whether the peer may keep quorum without this node.

@@ -1,9 +1,9 @@
 //! When a store needs its next step, and which reading of DRBD it may use.
 //!
-//! After [`Schedule::invalidate_readings`], a store accepts only a reading that began later. Rule 4
-//! of `ha-arbiter` depends on this order: the owner reads the record, then sees the peer UpToDate,
-//! and then records the peer as current. An older reading could show a peer as UpToDate that has
-//! missed writes since, and a failover to that peer would lose them.
+//! After [`StoreStepSchedule::invalidate_readings`], a store accepts only a reading that began
+//! later. Rule 4 of `ha-arbiter` depends on this order: the owner reads the record, then sees the
+//! peer UpToDate, and then records the peer as current. An older reading could show a peer as
+//! UpToDate that has missed writes since, and a failover to that peer would lose them.
 
 use std::time::Duration;
 
@@ -11,23 +11,24 @@ use std::time::Duration;
 /// without a reading.
 const MAX_READING_WAIT: Duration = Duration::from_millis(500);
 
-/// Whether a reading of DRBD has begun, or arrived, since [`Schedule::invalidate_readings`] last
-/// ruled out the earlier readings.
+/// Whether a reading of DRBD has begun, or arrived, since
+/// [`StoreStepSchedule::invalidate_readings`] last ruled out the earlier readings.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum ReadingFreshness {
     #[default]
-    /// Every reading of DRBD so far began before the last [`Schedule::invalidate_readings`].
+    /// Every reading of DRBD so far began before the last
+    /// [`StoreStepSchedule::invalidate_readings`].
     Stale,
-    /// A reading of DRBD began after the last [`Schedule::invalidate_readings`], and has not
-    /// arrived yet.
+    /// A reading of DRBD began after the last [`StoreStepSchedule::invalidate_readings`], and has
+    /// not arrived yet.
     Requested,
-    /// The newest reading of DRBD began after the last [`Schedule::invalidate_readings`], so the
-    /// store may use it.
+    /// The newest reading of DRBD began after the last [`StoreStepSchedule::invalidate_readings`],
+    /// so the store may use it.
     Fresh,
 }
 
 #[derive(Default)]
-pub(crate) struct Schedule {
+pub(crate) struct StoreStepSchedule {
     reading_freshness: ReadingFreshness,
     /// The store needs a new reading, because its state may have changed since the last one began.
     needs_new_reading: bool,
@@ -43,7 +44,7 @@ pub(crate) struct Schedule {
     pub(crate) has_local_state: bool,
 }
 
-impl Schedule {
+impl StoreStepSchedule {
     pub(crate) fn wake(&mut self) {
         self.step_due_at = Duration::ZERO;
     }
@@ -70,7 +71,7 @@ impl Schedule {
         self.needs_new_reading || self.new_reading_under_way
     }
 
-    pub(crate) fn reading_began(&mut self, reading_includes_local_state: bool) {
+    pub(crate) fn note_drbd_reading_began(&mut self, reading_includes_local_state: bool) {
         self.new_reading_under_way |= std::mem::take(&mut self.needs_new_reading);
         self.reading_includes_local_state = reading_includes_local_state;
         if self.reading_freshness == ReadingFreshness::Stale {
@@ -78,7 +79,7 @@ impl Schedule {
         }
     }
 
-    pub(crate) fn reading_arrived(&mut self) {
+    pub(crate) fn note_drbd_reading_arrived(&mut self) {
         self.has_local_state = self.reading_includes_local_state;
         if std::mem::take(&mut self.new_reading_under_way) {
             self.wake();
@@ -128,17 +129,17 @@ mod tests {
 
     #[test]
     fn reading_begun_before_an_invalidation_is_rejected() {
-        let mut schedule = Schedule::default();
-        schedule.reading_began(false);
+        let mut schedule = StoreStepSchedule::default();
+        schedule.note_drbd_reading_began(false);
         schedule.invalidate_readings();
-        schedule.reading_arrived();
+        schedule.note_drbd_reading_arrived();
         assert!(!schedule.accepts_reading(true, true));
 
         // A DRBD event during a reading does not rule that reading out, or a stream of events would
         // starve the store.
-        schedule.reading_began(false);
+        schedule.note_drbd_reading_began(false);
         schedule.request_reading();
-        schedule.reading_arrived();
+        schedule.note_drbd_reading_arrived();
         assert!(schedule.accepts_reading(true, true));
         assert!(!schedule.accepts_reading(false, true));
     }

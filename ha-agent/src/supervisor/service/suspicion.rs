@@ -23,7 +23,7 @@ const REPORT_MISSING_HEARTBEATS_AFTER: Duration = Duration::from_secs(5);
 impl Service {
     /// Publishes whether the heartbeats of each connected peer arrive. `agent_runs` tells whether a
     /// peer's agent is running, if that is known.
-    pub(in crate::supervisor) fn report_heartbeats(
+    pub(in crate::supervisor) fn update_peer_heartbeat_status(
         &mut self,
         cx: &Context<'_>,
         agent_runs: impl Fn(&str) -> Option<bool>,
@@ -59,11 +59,11 @@ impl Service {
         cx: &mut Context<'_>,
         silent_address: IpAddr,
     ) {
-        let has_silent_address = |peer: &String| {
+        let is_silent_peer = |peer: &String| {
             let node = self.resource.nodes.get(peer);
             node.is_some_and(|node| node.address == silent_address)
         };
-        let peer = self.status.served_by.clone().filter(has_silent_address);
+        let peer = self.status.served_by.clone().filter(is_silent_peer);
         let Some((peer, heartbeat)) = peer.zip(self.automatic_settings().heartbeat) else {
             return;
         };

@@ -2,8 +2,8 @@
 //! reports the faults that only a move can repair.
 //!
 //! A disk is detached only while a connected peer is UpToDate, because the store would otherwise
-//! lose its last good replica. With etcd, the disk marker is set before the detach, so that the
-//! detached disk cannot become active with old data.
+//! lose its last good replica. With etcd, the missed-writes marker is set before the detach, so
+//! that the detached disk cannot become active with old data.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ struct ProbeState {
 
 pub(super) struct HealthMonitor {
     /// This store's offset in the probe interval, which spreads the probes of many stores.
-    probe_offset: Duration,
+    probe_stagger_offset: Duration,
     container_probe: ProbeState,
     storage_probe: ProbeState,
     restarts: ContainerRestarts,
@@ -56,7 +56,7 @@ pub(super) struct HealthMonitor {
 impl HealthMonitor {
     pub(super) fn new(index: usize) -> Self {
         HealthMonitor {
-            probe_offset: Duration::from_secs(index as u64),
+            probe_stagger_offset: Duration::from_secs(index as u64),
             container_probe: ProbeState::default(),
             storage_probe: ProbeState::default(),
             restarts: ContainerRestarts::default(),
@@ -133,7 +133,7 @@ impl HealthMonitor {
     /// Probes the disk and the file system, and detaches a disk that keeps failing. This runs on
     /// standbys too, because a hung disk there stalls the active node's writes.
     pub(super) fn watch_storage(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        service.disk_marker.detach_is_pending = self.detach_is_running;
+        service.missed_writes_marker.detach_is_pending = self.detach_is_running;
         if service.drbd.is_none() || lacks_disk(service) {
             (self.failed_disk_probes, service.disk_fault) = (0, None);
             // Without a local disk a standby has nothing to probe. A Primary goes on probing,
@@ -167,16 +167,16 @@ impl HealthMonitor {
     }
 
     /// Detaches the local disk if a connected peer is UpToDate. With etcd, the detach first waits a
-    /// limited time for the disk marker to be saved, so that a crash after the detach does not
-    /// leave a stale disk unmarked.
+    /// limited time for the missed-writes marker to be saved, so that a crash after the detach does
+    /// not leave a stale disk unmarked.
     fn detach_local_disk(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         let has_other_replica = (service.drbd.iter().flat_map(|drbd| drbd.copies()))
             .any(|(_, peer)| peer.connected() && peer.all_disks(Disk::UpToDate));
         if !has_other_replica {
             return;
         }
-        service.disk_marker.detach_is_pending = true;
-        if service.resource.by_quorum() || service.set_disk_marker(cx, true) {
+        service.missed_writes_marker.detach_is_pending = true;
+        if service.resource.by_quorum() || service.set_missed_writes_marker(cx, true) {
             (self.failed_disk_probes, self.detach_is_running) =
                 (FAILED_PROBES_BEFORE_DETACH - 1, true);
             service.submit(cx, StoreJob::Detach);
@@ -367,9 +367,9 @@ impl HealthMonitor {
 
     fn next_probe_time(&self, service: &Service, now: Duration) -> Duration {
         next_multiple(
-            now + self.probe_offset,
+            now + self.probe_stagger_offset,
             service.automatic_settings().probe_every,
-        ) - self.probe_offset
+        ) - self.probe_stagger_offset
     }
 }
 

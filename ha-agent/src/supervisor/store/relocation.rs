@@ -18,7 +18,7 @@ use crate::supervisor::service::{Cause, CauseKind, Service};
 const INITIAL_PAUSE_BETWEEN_MOVES: Duration = Duration::from_secs(15);
 
 /// The pause before a switchover that found the store locked is attempted again.
-const LOCKED_STORE_PAUSE: Duration = Duration::from_secs(5);
+const LOCKED_STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 pub(super) struct Relocation {
     /// When each kind of fault last caused a move, and the pause after it.
@@ -52,9 +52,9 @@ impl Relocation {
     ) {
         let mut last_attempt = self.last_move_by_cause.get(&cause.kind).copied();
         // A switchover that found the store locked has moved nothing. Forget that attempt after
-        // [`LOCKED_STORE_PAUSE`], so that the longer pause between moves does not apply.
+        // [`LOCKED_STORE_RETRY_DELAY`], so that the longer pause between moves does not apply.
         last_attempt.take_if(|(attempted_at, _)| {
-            service.lock_wait.is_some() && cx.now >= *attempted_at + LOCKED_STORE_PAUSE
+            service.lock_wait.is_some() && cx.now >= *attempted_at + LOCKED_STORE_RETRY_DELAY
         });
         // Try the next peer if the switchover to the last target has failed, or if a failing
         // container has come here from that peer.

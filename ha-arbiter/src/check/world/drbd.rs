@@ -90,33 +90,35 @@ impl<const N: usize> World<N> {
 
     pub(super) fn acknowledge_write(&mut self, me: Node) {
         let host = self.host(me);
-        let holder_bits = host
+        let disks_with_write = host
             .connected_peers
             .with(me)
             .iter()
             .filter(|&node| self.host(node).disk == Disk::UpToDate)
-            .fold(0, |holder_bits, node| holder_bits | 1 << node.place());
-        if holder_bits != 0 && holder_bits != Self::ALL_NODE_BITS {
-            self.write_holder_set_mask |= 1 << holder_bits;
+            .fold(0, |disks_with_write, node| {
+                disks_with_write | 1 << node.place()
+            });
+        if disks_with_write != 0 && disks_with_write != Self::ALL_NODE_BITS {
+            self.disk_sets_with_acked_writes |= 1 << disks_with_write;
         }
     }
 
     pub(super) fn finish_resync(&mut self, me: Node, source: Node) {
-        let mut new_holder_set_mask = 0;
+        let mut disk_sets_after_resync = 0;
         for holders in (0..Self::ALL_NODE_BITS)
-            .filter(|holders| self.write_holder_set_mask & (1 << holders) != 0)
+            .filter(|holders| self.disk_sets_with_acked_writes & (1 << holders) != 0)
         {
             let source_has_write = holders & (1 << source.place()) != 0;
-            let new_holders = if source_has_write {
+            let disks_with_write_after_resync = if source_has_write {
                 holders | 1 << me.place()
             } else {
                 holders & !(1 << me.place())
             };
-            if new_holders != Self::ALL_NODE_BITS {
-                new_holder_set_mask |= 1 << new_holders;
+            if disks_with_write_after_resync != Self::ALL_NODE_BITS {
+                disk_sets_after_resync |= 1 << disks_with_write_after_resync;
             }
         }
-        self.write_holder_set_mask = new_holder_set_mask;
+        self.disk_sets_with_acked_writes = disk_sets_after_resync;
         self.host_mut(me).disk = Disk::UpToDate;
     }
 
@@ -154,7 +156,7 @@ impl<const N: usize> World<N> {
 
     /// Lets one second pass on every clock except that of `slow_node`.
     pub(super) fn advance_clocks(&mut self, bounds: &Bounds, slow_node: Option<Node>) {
-        self.clock_may_lag &= slow_node.is_none();
+        self.primary_clock_may_lag &= slow_node.is_none();
         for host in &mut self.hosts {
             if !is_rule_broken(BrokenRule::LinkFailureNoticedLate) {
                 host.undetected_lost_peers = Nodes::NONE;

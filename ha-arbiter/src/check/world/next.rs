@@ -167,11 +167,13 @@ impl<const N: usize> World<N> {
                 .hosts
                 .iter()
                 .any(|host| host.is_up && host.agent.lease == Some(lease));
-            let expiry_is_fault = is_held_by_running_agent && bounds.allows_disk_failures;
-            if !is_held_by_running_agent || (!is_recovering && (!expiry_is_fault || may_add_fault))
+            let lease_expiry_counts_as_fault =
+                is_held_by_running_agent && bounds.allows_disk_failures;
+            if !is_held_by_running_agent
+                || (!is_recovering && (!lease_expiry_counts_as_fault || may_add_fault))
             {
                 emit(("the lease runs out", 0, 0), &mut |world| {
-                    world.spend_faults(u8::from(expiry_is_fault));
+                    world.spend_faults(u8::from(lease_expiry_counts_as_fault));
                     world.engine.expire();
                 });
             }
@@ -184,7 +186,8 @@ impl<const N: usize> World<N> {
                 // Only a Primary's clock loses time, because a slow clock on a waiting node just
                 // lengthens its wait.
                 if self.hosts[node_index].is_primary
-                    && (self.clock_may_lag || is_rule_broken(BrokenRule::ClockDriftExceedsMargin))
+                    && (self.primary_clock_may_lag
+                        || is_rule_broken(BrokenRule::ClockDriftExceedsMargin))
                 {
                     let slow_node = node(node_index);
                     emit(
@@ -256,7 +259,7 @@ impl<const N: usize> World<N> {
             emit(
                 ("node postpones its renewal", my_index, my_index),
                 &mut |world| {
-                    world.host_mut(me).agent.has_unused_response = true;
+                    world.host_mut(me).agent.has_response_to_act_on = true;
                     world.poll_agent(bounds, me, true);
                 },
             );

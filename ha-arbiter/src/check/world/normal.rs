@@ -128,13 +128,13 @@ impl<const N: usize> World<N> {
                 agent.fencing_evidence_revision = Revision::NONE;
             }
             // Reset the fields that postpone a renewal. With `Bounds::allows_agent_delays`, an
-            // event sets `has_unused_response` in any state, so no history is lost.
+            // event sets `has_response_to_act_on` in any state, so no history is lost.
             (
-                agent.has_unused_response,
+                agent.has_response_to_act_on,
                 agent.last_response_at,
                 agent.renewal_postponed,
             ) = (false, LONG_AGO, false);
-            agent.tickets_issued = 0;
+            agent.last_request_ticket = 0;
             agent.connection_losses_at_last_poll = 0;
             (agent.record_read_at, agent.lease_expired_since) = (NOW, LONG_AGO);
             if let Some(pending_request) = &mut agent.pending_request {

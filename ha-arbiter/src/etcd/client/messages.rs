@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::etcd::BARRIER_KEY;
-use crate::etcd::call::{Change, Entry, Header, LeaseId, Listing, Operation, Read, Response};
+use crate::etcd::call::{Change, Header, KeyEntry, LeaseId, Listing, Operation, Read, Response};
 use crate::etcd::wire::{encode_base64, parse_u64};
 
 /// A 64-bit number, which the gateway writes as a string, and omits if it is zero.
@@ -203,7 +203,7 @@ impl TxnResponse {
             let value = STANDARD.decode(key_value.value).ok()?;
             // Decode lossily: a key or value that another program wrote may not be UTF-8, and must
             // not fail the read that all resources share.
-            let entry = Entry {
+            let entry = KeyEntry {
                 value: String::from_utf8_lossy(&value).into(),
                 revision: key_value.mod_revision.0,
                 lease: (key_value.lease.0 != 0).then_some(LeaseId(key_value.lease.0 as i64)),

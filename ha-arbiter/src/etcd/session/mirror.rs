@@ -12,7 +12,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::etcd::call::{Entry, Header, Listing};
+use crate::etcd::call::{Header, KeyEntry, Listing};
 
 /// The prefix of the key that each node writes as its sign of life. `@` is invalid in a resource
 /// name, so these keys cannot collide with a resource's keys.
@@ -24,7 +24,7 @@ const MAX_INCREMENTAL_READS: u32 = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct KeyMirror {
-    keys: BTreeMap<Arc<str>, Entry>,
+    keys: BTreeMap<Arc<str>, KeyEntry>,
     header: Header,
     incremental_reads_left: u32,
     sign_of_life_read_at: BTreeMap<String, Duration>,
@@ -92,7 +92,7 @@ impl KeyMirror {
         true
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<&Entry> {
+    pub(super) fn get(&self, key: &str) -> Option<&KeyEntry> {
         self.keys.get(key)
     }
 
@@ -100,7 +100,7 @@ impl KeyMirror {
     pub(super) fn keys_of_resource(
         &self,
         resource: &str,
-    ) -> impl Iterator<Item = (&Arc<str>, &Entry)> {
+    ) -> impl Iterator<Item = (&Arc<str>, &KeyEntry)> {
         let (range_start, range_end) = (format!("{resource}/"), format!("{resource}0"));
         self.keys
             .range::<str, _>((Bound::Included(&*range_start), Bound::Excluded(&*range_end)))

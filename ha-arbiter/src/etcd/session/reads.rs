@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::{FENCE_LOCK_KEY, Lifetime, OutgoingNote, Session, Task, call_error};
 use crate::engine::{Answer, Request};
 use crate::error::{Error, ErrorKind, Result};
-use crate::etcd::call::{Change, Entry, Listing, Operation, Read, Response};
+use crate::etcd::call::{Change, KeyEntry, Listing, Operation, Read, Response};
 use crate::etcd::{OWNER_KEY, RECORD_KEY, RESTORED_KEY};
 
 impl<T> Session<T> {
@@ -53,7 +53,7 @@ impl<T> Session<T> {
 
     pub(super) fn handle_read_response(&mut self, read: Read, result: Result<Response>) {
         let Ok(Response::Read(listing)) = result else {
-            self.successful_reads_span = None;
+            self.first_and_last_successful_read_at = None;
             self.mirror.require_full_read();
             self.fail_pending_tasks(&call_error(result), |pending| {
                 pending.is_read() && pending.position_in_call.is_some()
@@ -62,7 +62,7 @@ impl<T> Session<T> {
         };
         let revision = listing.header.revision;
         if self.apply_read(read, listing) {
-            self.successful_reads_span =
+            self.first_and_last_successful_read_at =
                 Some((self.reachable_since().unwrap_or(self.now), self.now));
             self.answer_reads();
             self.plan_upkeep_writes(revision);
@@ -156,8 +156,9 @@ impl<T> Session<T> {
     /// and takes or releases the fence lock.
     fn plan_upkeep_writes(&mut self, revision: u64) {
         self.upkeep_changes.clear();
-        let is_on_node_lease = |entry: &Entry| entry.lease.is_some() && entry.lease == self.lease;
-        let delete_if_unchanged = |key, entry: &Entry| {
+        let is_on_node_lease =
+            |entry: &KeyEntry| entry.lease.is_some() && entry.lease == self.lease;
+        let delete_if_unchanged = |key, entry: &KeyEntry| {
             Change::guarded_by_revision(entry.revision, Operation::Delete(key))
         };
         let put_node_name_if_absent = |key, lease| {

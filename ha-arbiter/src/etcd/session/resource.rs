@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::config::SessionConfig;
 use super::mirror::KeyMirror;
 use crate::error::Result;
-use crate::etcd::call::{Entry, Header};
+use crate::etcd::call::{Header, KeyEntry};
 use crate::etcd::wire::parse_record;
 use crate::etcd::{
     FORGOTTEN, Known, NOTES_PREFIX, Note, OWNER_KEY, RECORD_KEY, RESTORED_KEY, http, suitability,
@@ -50,7 +50,7 @@ pub(super) struct Resource {
     pub(super) record: Result<Option<VersionedRecord>>,
     /// The revision of the record, or of the note `FORGOTTEN` if the record was forgotten.
     record_revision: Option<u64>,
-    pub(super) owner_entry: Option<Entry>,
+    pub(super) owner_entry: Option<KeyEntry>,
     pub(super) notes: BTreeMap<String, Note>,
     pub(super) notes_version: u64,
     /// Whether the other nodes have been told that etcd was restored.
@@ -210,10 +210,10 @@ impl Resource {
         }
         self.owner_key_exists = self.owner_entry.is_some();
         validation_result?;
-        let forgotten_note_revision = notes.get(FORGOTTEN).map(|note| note.revision);
+        let deleted_record_note_revision = notes.get(FORGOTTEN).map(|note| note.revision);
         self.record_revision = record
             .map(|record| record.revision)
-            .or(forgotten_note_revision);
+            .or(deleted_record_note_revision);
         if self.notes_version == 0 || notes != self.notes {
             self.notes = notes;
             self.notes_version += 1;

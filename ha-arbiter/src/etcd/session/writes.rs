@@ -63,7 +63,7 @@ impl<T> Session<T> {
         }
         // So far the batch holds at most the write of this node's alive key. Unless that write is
         // due, the batch is sent only if other changes join it.
-        let skippable_changes = if is_sign_of_life_due {
+        let optional_alive_key_writes = if is_sign_of_life_due {
             0
         } else {
             batch.0.len()
@@ -75,7 +75,7 @@ impl<T> Session<T> {
                 .retain(|change| batch.add(change.clone()).is_none());
             self.add_notes(&mut batch, lease);
         }
-        (batch.0.len() > skippable_changes).then_some(batch.0)
+        (batch.0.len() > optional_alive_key_writes).then_some(batch.0)
     }
 
     fn add_requests(&mut self, batch: &mut Batch, lease: Option<LeaseId>) {
@@ -190,7 +190,7 @@ fn build_etcd_write(
     if resource.is_etcd_restored_from_backup() {
         return Err(http::restored_error());
     }
-    let forgotten_note_key = [NOTES_PREFIX, FORGOTTEN].concat();
+    let deleted_record_note_key = [NOTES_PREFIX, FORGOTTEN].concat();
     let delete_operation = |name: &str| Operation::Delete(resource.key(name));
     let put_record = |swap: &Swap| {
         encode_record(&swap.record, &resource.members, &resource.name)
@@ -209,7 +209,7 @@ fn build_etcd_write(
                 vec![
                     put_record(swap)?,
                     put_owner,
-                    delete_operation(&forgotten_note_key),
+                    delete_operation(&deleted_record_note_key),
                 ],
             )
         }
@@ -221,15 +221,15 @@ fn build_etcd_write(
             (Some(swap.expect.0), vec![put_record(swap)?])
         }
         Task::ForgetRecord(record) => {
-            let put_forgotten_note = Operation::Put(
-                resource.key(&forgotten_note_key),
+            let put_deleted_record_note = Operation::Put(
+                resource.key(&deleted_record_note_key),
                 Arc::clone(&record.value),
                 None,
             );
             (
                 Some(record.revision),
                 vec![
-                    put_forgotten_note,
+                    put_deleted_record_note,
                     delete_operation(RECORD_KEY),
                     delete_operation(OWNER_KEY),
                 ],
@@ -237,9 +237,14 @@ fn build_etcd_write(
         }
         Task::DiscardRecord => (
             None,
-            [RECORD_KEY, OWNER_KEY, RESTORED_KEY, &forgotten_note_key]
-                .map(delete_operation)
-                .into(),
+            [
+                RECORD_KEY,
+                OWNER_KEY,
+                RESTORED_KEY,
+                &deleted_record_note_key,
+            ]
+            .map(delete_operation)
+            .into(),
         ),
         Task::Request(_) | Task::ReadRecordToForget => return Ok(None),
     };

@@ -16,14 +16,14 @@ use crate::model::facts::Disk;
 use crate::state::guards::{GuardEvent, Guards, UnreplicatedWrites};
 use drbd::Generations;
 
-/// The rules that the modelled nodes follow. The faulty rules of release 0.2.2 show that the
+/// The release whose rules the modelled nodes follow. The faulty rules of 0.2.2 show that the
 /// exploration can find violations.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Rules {
-    CurrentRelease,
+enum ModelledRelease {
+    Current,
     /// The rules of release 0.2.2: a node neither knows nor records that it is ahead of its peer,
     /// and every clean scrub lifts a verdict of damage.
-    Release022,
+    V0_2_2,
 }
 
 /// The kind of the single block that can go bad: a scrub can judge it only if it has a checksum.
@@ -76,7 +76,7 @@ struct World {
     /// A resync has overwritten acknowledged writes that only its target had.
     has_lost_writes: bool,
     /// An operator has taken over with `--declare-data-current`.
-    has_declared_takeover: bool,
+    operator_declared_data_current: bool,
     /// The block that has gone bad, if any.
     bad_block: Option<BadBlockKind>,
     /// A verify has marked the bad block as out of sync, so the next resync copies it.
@@ -193,7 +193,7 @@ impl World {
             nodes: [healthy_node(true), healthy_node(false)],
             link: Link::InSync,
             has_lost_writes: false,
-            has_declared_takeover: false,
+            operator_declared_data_current: false,
             bad_block: None,
             bad_block_is_marked_out_of_sync: false,
             loss_of_good_block_is_accepted: false,
@@ -205,9 +205,9 @@ impl World {
         node.is_on && node.is_primary && !node.is_suspended
     }
 
-    fn standing(&self, n: usize, rules: Rules) -> Standing<'static> {
+    fn standing(&self, n: usize, release: ModelledRelease) -> Standing<'static> {
         let node = &self.nodes[n];
-        let may_be_ahead = rules == Rules::CurrentRelease && self.link == Link::Disconnected;
+        let may_be_ahead = release == ModelledRelease::Current && self.link == Link::Disconnected;
         let standing_inputs = StandingInputs {
             disk: node.disk,
             epoch: 0,
@@ -226,8 +226,13 @@ impl World {
 
     /// Applies `event` to node `n`'s records of unreplicated writes and of damage, and returns
     /// whether the node refuses the resync that is about to start.
-    fn update_resync_guards(&mut self, n: usize, event: GuardEvent, rules: Rules) -> bool {
-        if rules == Rules::Release022 && event == GuardEvent::UnreplicatedWrites {
+    fn update_resync_guards(
+        &mut self,
+        n: usize,
+        event: GuardEvent,
+        release: ModelledRelease,
+    ) -> bool {
+        if release == ModelledRelease::V0_2_2 && event == GuardEvent::UnreplicatedWrites {
             return false;
         }
         let transition = self.nodes[n].guards.transition_on(event);
@@ -241,7 +246,7 @@ impl World {
             |n: usize| self.is_serving(n) && self.nodes[1 - n].has_unreplicated_writes;
         if self.has_lost_writes {
             Some(Violation::WriteOverwritten)
-        } else if !self.has_declared_takeover && (0..2).any(serves_stale_data) {
+        } else if !self.operator_declared_data_current && (0..2).any(serves_stale_data) {
             Some(Violation::ServesStaleData)
         } else if one.has_bad_block && other.has_bad_block && !self.loss_of_good_block_is_accepted {
             Some(Violation::GoodBlockOverwritten)
@@ -254,14 +259,14 @@ impl World {
     fn lone_survivor(&self) -> Option<usize> {
         (0..2).find(|&n| {
             let (node, peer) = (&self.nodes[n], &self.nodes[1 - n]);
-            !self.has_declared_takeover && !peer.is_on && node.has_unreplicated_writes
+            !self.operator_declared_data_current && !peer.is_on && node.has_unreplicated_writes
         })
     }
 }
 
 /// The graph of all states ("worlds") that the modelled cluster can reach.
 struct Exploration {
-    rules: Rules,
+    release: ModelledRelease,
     /// Each reachable world, with the index of its predecessor and the step by which it was first
     /// reached. The initial world has no predecessor.
     worlds: Vec<(World, Option<(usize, Step)>)>,
@@ -271,9 +276,9 @@ struct Exploration {
 }
 
 impl Exploration {
-    fn explore_all_worlds(rules: Rules) -> Self {
+    fn explore_all_worlds(release: ModelledRelease) -> Self {
         let mut exploration = Exploration {
-            rules,
+            release,
             worlds: vec![(World::healthy(), None)],
             recovery_steps_into: vec![Vec::new()],
         };
@@ -281,7 +286,7 @@ impl Exploration {
         let (steps, mut from_index) = (Step::all(), 0);
         while let Some(&(world, _)) = exploration.worlds.get(from_index) {
             for &step in steps.iter().filter(|_| world.violation().is_none()) {
-                let Some(next) = world.after_step(step, rules) else {
+                let Some(next) = world.after_step(step, release) else {
                     continue;
                 };
                 let to_index = *index_of_world.entry(next).or_insert_with(|| {
@@ -357,13 +362,13 @@ impl Exploration {
 
     /// Whether the step is possible in at least one reachable world.
     fn allows_step(&self, wanted: Step) -> bool {
-        (self.worlds.iter()).any(|(world, _)| world.after_step(wanted, self.rules).is_some())
+        (self.worlds.iter()).any(|(world, _)| world.after_step(wanted, self.release).is_some())
     }
 }
 
 #[test]
 fn no_history_overwrites_data_without_consent_or_ends_without_service() {
-    let exploration = Exploration::explore_all_worlds(Rules::CurrentRelease);
+    let exploration = Exploration::explore_all_worlds(ModelledRelease::Current);
     assert_eq!(exploration.violations(), []);
     for step in Step::all() {
         assert!(exploration.allows_step(step), "no history has {step:?}");
@@ -372,7 +377,7 @@ fn no_history_overwrites_data_without_consent_or_ends_without_service() {
 
 #[test]
 fn exploration_finds_data_loss_and_stranded_nodes_with_the_rules_of_0_2_2() {
-    let violations = Exploration::explore_all_worlds(Rules::Release022).violations();
+    let violations = Exploration::explore_all_worlds(ModelledRelease::V0_2_2).violations();
     let history_of = |kind| {
         &violations
             .iter()

@@ -112,7 +112,7 @@ impl Node {
         record.omitted = match old {
             // What this node's own placement has lost was removed on purpose.
             Some(old) if old.owner == self.name => {
-                old.containers_still_omitted(&self.resource, &defined)
+                old.containers_still_unplaced(&self.resource, &defined)
             }
             Some(old) => old.containers_dropped_from_placement(&self.resource, &defined),
             None => BTreeSet::new(),

@@ -371,7 +371,7 @@ impl Node {
 
     pub(super) fn demote(&self, deadline: Duration) -> Performed {
         // From now on, a peer that connects could overwrite this replica.
-        self.link_ahead_record()?;
+        self.mark_ahead_of_peer_until_reboot()?;
         // If this fails, the helper tries again before a resync.
         let _ = self.conclude_abandoned_segment();
         let resource = self.resource_name()?;

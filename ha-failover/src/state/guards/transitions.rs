@@ -51,7 +51,7 @@ pub(crate) enum GuardEvent {
     BecomesSource,
     /// This replica is in a split brain with one peer, and DRBD is about to resync a different peer
     /// from it. The record of the split brain must remain.
-    BecomesSourceOfThird,
+    BecomesSourceForThirdNode,
     /// DRBD is about to overwrite this replica.
     BecomesTarget,
     /// The nodes are connected, and both have all writes.
@@ -90,8 +90,8 @@ impl Guards {
             (E::UnreplicatedWrites | E::SplitBrain, writes, damage) => (writes, damage, false),
 
             (E::BecomesSource, _, S::None) => (UnreplicatedWrites::None, S::None, false),
-            (E::BecomesSourceOfThird, writes, S::None) => (writes, S::None, false),
-            (E::BecomesSource | E::BecomesSourceOfThird, writes, _) => {
+            (E::BecomesSourceForThirdNode, writes, S::None) => (writes, S::None, false),
+            (E::BecomesSource | E::BecomesSourceForThirdNode, writes, _) => {
                 (writes, S::RefusedAsSource, true)
             }
             (E::BecomesTarget, UnreplicatedWrites::None, _) => {

@@ -1,6 +1,6 @@
 //! What DRBD 8.4 does in the model: generations, the handshake, resyncs and lost connections.
 
-use super::{GuardEvent, Link, Node, Rules, World};
+use super::{GuardEvent, Link, ModelledRelease, Node, World};
 use crate::model::facts::Disk;
 use crate::state::guards::DamageSuspicion;
 
@@ -104,15 +104,19 @@ impl World {
 
     /// Connects the nodes, and starts the resync that DRBD and the guards allow. The node `victim`
     /// connects with `--discard-my-data`.
-    pub(super) fn connect_with_handshake(&mut self, victim: Option<usize>, rules: Rules) {
+    pub(super) fn connect_with_handshake(
+        &mut self,
+        victim: Option<usize>,
+        release: ModelledRelease,
+    ) {
         let inconsistent_node = (0..2).find(|&n| self.nodes[n].disk == Disk::Inconsistent);
         let source = match (inconsistent_node, self.compare_generations(), victim) {
             (Some(n), ..) | (_, UuidComparison::SplitBrain, Some(n)) => 1 - n,
             (_, UuidComparison::NewerNode(n), _) => n,
-            (_, UuidComparison::SameData, _) => return self.become_in_sync(rules),
+            (_, UuidComparison::SameData, _) => return self.become_in_sync(release),
             (_, UuidComparison::SplitBrain, None) => {
                 for n in 0..2 {
-                    self.update_resync_guards(n, GuardEvent::SplitBrain, rules);
+                    self.update_resync_guards(n, GuardEvent::SplitBrain, release);
                     (self.nodes[n].split_brain, self.nodes[n].is_standalone) = (true, true);
                 }
                 return;
@@ -126,7 +130,7 @@ impl World {
         self.nodes[target].disk = self.nodes[target].disk.min(Disk::Outdated);
         self.nodes[source].disk = Disk::UpToDate;
         self.nodes[source].is_suspended = false;
-        if self.update_resync_guards(source, GuardEvent::BecomesSource, rules) {
+        if self.update_resync_guards(source, GuardEvent::BecomesSource, release) {
             self.nodes[source].is_standalone = true;
             if self.nodes[source].is_primary {
                 self.continue_alone(source);
@@ -142,7 +146,7 @@ impl World {
             self.nodes[source].split_brain,
         ) = (true, false);
         let target_refuses_resync =
-            self.update_resync_guards(target, GuardEvent::BecomesTarget, rules);
+            self.update_resync_guards(target, GuardEvent::BecomesTarget, release);
         let node = &mut self.nodes[target];
         (node.split_brain, node.is_standalone) = (target_refuses_resync, target_refuses_resync);
         if !target_refuses_resync {
@@ -167,17 +171,17 @@ impl World {
         self.nodes[source].has_unreplicated_writes = false;
     }
 
-    pub(super) fn finish_resync_on_source(&mut self, source: usize, rules: Rules) {
+    pub(super) fn finish_resync_on_source(&mut self, source: usize, release: ModelledRelease) {
         self.nodes[source].generations.set_bitmap_uuid(0);
-        self.become_in_sync(rules);
+        self.become_in_sync(release);
     }
 
     /// Makes both nodes connected and UpToDate, and updates their records as if a `failover`
     /// command on each node had seen that state.
-    fn become_in_sync(&mut self, rules: Rules) {
+    fn become_in_sync(&mut self, release: ModelledRelease) {
         self.link = Link::InSync;
         for n in 0..2 {
-            self.update_resync_guards(n, GuardEvent::InSync, rules);
+            self.update_resync_guards(n, GuardEvent::InSync, release);
             let peer_serves = self.nodes[1 - n].is_primary;
             let node = &mut self.nodes[n];
             node.is_owner &= !peer_serves;

@@ -1,7 +1,7 @@
 //! The steps of the model: faults, the workload and the commands.
 
 use super::drbd::UuidComparison;
-use super::{BadBlockKind, GuardEvent, Link, Rules, Standing, Step, World};
+use super::{BadBlockKind, GuardEvent, Link, ModelledRelease, Standing, Step, World};
 use crate::model::facts::Disk;
 use crate::state::guards::{DamageSuspicion, UnreplicatedWrites};
 
@@ -12,7 +12,7 @@ fn require_precondition(precondition: bool) -> Option<()> {
 
 impl World {
     /// Returns the world after `step`, or `None` if the step is impossible or refused.
-    pub(super) fn after_step(mut self, step: Step, rules: Rules) -> Option<Self> {
+    pub(super) fn after_step(mut self, step: Step, release: ModelledRelease) -> Option<Self> {
         let both_nodes_are_on = self.nodes.iter().all(|node| node.is_on);
         match step {
             Step::Write(n) => {
@@ -29,20 +29,20 @@ impl World {
                 require_precondition(self.link != Link::Disconnected)?;
                 self.break_link();
             }
-            Step::FindBadBlock(n, block) => self.corrupt_block_and_verify(n, block, rules)?,
+            Step::FindBadBlock(n, block) => self.corrupt_block_and_verify(n, block, release)?,
             Step::Boot(n) => {
                 // `Boot` also models `failover up`, so it is possible on a running node that is
                 // StandAlone.
                 require_precondition(!self.nodes[n].is_on || self.nodes[n].is_standalone)?;
                 (self.nodes[n].is_on, self.nodes[n].is_standalone) = (true, false);
-                self.record_if_ahead_of_peer(n, rules);
+                self.record_if_ahead_of_peer(n, release);
             }
             Step::Connect => {
                 let both_try_to_connect = self.nodes.iter().all(|node| !node.is_standalone);
                 require_precondition(
                     both_nodes_are_on && both_try_to_connect && self.link == Link::Disconnected,
                 )?;
-                self.connect_with_handshake(None, rules);
+                self.connect_with_handshake(None, release);
             }
             Step::TargetFinishes | Step::SourceFinishes => {
                 let Link::Resync { source } = self.link else {
@@ -51,7 +51,7 @@ impl World {
                 let target_has_finished = self.nodes[1 - source].disk == Disk::UpToDate;
                 require_precondition(target_has_finished == (step == Step::SourceFinishes))?;
                 if target_has_finished {
-                    self.finish_resync_on_source(source, rules);
+                    self.finish_resync_on_source(source, release);
                 } else {
                     self.finish_resync_on_target(source);
                 }
@@ -59,16 +59,17 @@ impl World {
             Step::Stop(n) => {
                 require_precondition(self.is_serving(n))?;
                 self.nodes[n].is_primary = false;
-                self.record_if_ahead_of_peer(n, rules);
+                self.record_if_ahead_of_peer(n, release);
             }
-            Step::Start(n) => self.start_service(n, rules)?,
-            Step::Takeover(n) => self.take_over(n, false, rules)?,
+            Step::Start(n) => self.start_service(n, release)?,
+            Step::Takeover(n) => self.take_over(n, false, release)?,
             Step::DeclaredTakeover(n) => {
                 require_precondition(
-                    !self.has_declared_takeover && self.nodes[n].disk != Disk::Inconsistent,
+                    !self.operator_declared_data_current
+                        && self.nodes[n].disk != Disk::Inconsistent,
                 )?;
-                self.has_declared_takeover = true;
-                self.take_over(n, true, rules)?;
+                self.operator_declared_data_current = true;
+                self.take_over(n, true, release)?;
             }
             Step::RestoreFile(n) => {
                 require_precondition(
@@ -84,20 +85,21 @@ impl World {
                 let scrub_finds_no_damage =
                     !(bad_block_has_checksum && self.nodes[n].has_bad_block);
                 require_precondition(
-                    scrub_finds_no_damage && (bad_block_has_checksum || rules == Rules::Release022),
+                    scrub_finds_no_damage
+                        && (bad_block_has_checksum || release == ModelledRelease::V0_2_2),
                 )?;
-                self.update_resync_guards(n, GuardEvent::DamageRefuted, rules);
+                self.update_resync_guards(n, GuardEvent::DamageRefuted, release);
             }
             Step::OverwritePeer(n) => {
                 require_precondition(
                     self.is_serving(n) && self.nodes[n].guards.damage != DamageSuspicion::None,
                 )?;
                 self.loss_of_good_block_is_accepted = true;
-                self.update_resync_guards(n, GuardEvent::DamageRefuted, rules);
+                self.update_resync_guards(n, GuardEvent::DamageRefuted, release);
             }
             Step::ResolveSplitBrain { victim } => {
                 require_precondition(both_nodes_are_on && self.link == Link::Disconnected)?;
-                self.resolve_split_brain(victim, rules)?;
+                self.resolve_split_brain(victim, release)?;
             }
         }
         Some(self.with_renumbered_uuids())
@@ -111,7 +113,7 @@ impl World {
         &mut self,
         bad_node: usize,
         block: BadBlockKind,
-        rules: Rules,
+        release: ModelledRelease,
     ) -> Option<()> {
         let active_node = (0..2).find(|&n| self.is_serving(n))?;
         require_precondition(self.link == Link::InSync && self.bad_block.is_none())?;
@@ -122,7 +124,7 @@ impl World {
         ) = (Some(block), true, true);
         let active_replica_is_suspected = match block {
             BadBlockKind::Checksummed => bad_node == active_node,
-            BadBlockKind::WithoutChecksum => rules == Rules::CurrentRelease,
+            BadBlockKind::WithoutChecksum => release == ModelledRelease::Current,
         };
         if active_replica_is_suspected {
             self.nodes[active_node].guards.damage = DamageSuspicion::Recorded;
@@ -130,21 +132,21 @@ impl World {
         Some(())
     }
 
-    fn record_if_ahead_of_peer(&mut self, n: usize, rules: Rules) {
+    fn record_if_ahead_of_peer(&mut self, n: usize, release: ModelledRelease) {
         let node = self.nodes[n];
         if self.link == Link::Disconnected
             && !node.is_primary
             && node.disk >= Disk::Outdated
             && node.generations.has_own_generation()
         {
-            self.update_resync_guards(n, GuardEvent::UnreplicatedWrites, rules);
+            self.update_resync_guards(n, GuardEvent::UnreplicatedWrites, release);
             if node.split_brain {
-                self.update_resync_guards(n, GuardEvent::SplitBrain, rules);
+                self.update_resync_guards(n, GuardEvent::SplitBrain, release);
             }
         }
     }
 
-    fn start_service(&mut self, n: usize, rules: Rules) -> Option<()> {
+    fn start_service(&mut self, n: usize, release: ModelledRelease) -> Option<()> {
         let (node, peer) = (self.nodes[n], self.nodes[1 - n]);
         require_precondition(node.is_on && !node.is_primary && node.is_owner)?;
         if self.link != Link::Disconnected {
@@ -153,15 +155,15 @@ impl World {
             // If the promoted node was the target of a resync, its source learns from the promotion
             // that the resync has ended.
             if self.link == (Link::Resync { source: 1 - n }) {
-                self.finish_resync_on_source(1 - n, rules);
+                self.finish_resync_on_source(1 - n, release);
             }
             return Some(());
         }
-        require_precondition(matches!(self.standing(n, rules), Standing::Ahead { .. }))?;
+        require_precondition(matches!(self.standing(n, release), Standing::Ahead { .. }))?;
         if peer.is_on {
             require_precondition(node.has_refused_to_be_sync_source() && !peer.is_standalone)?;
             self.nodes[n].is_standalone = false;
-            self.connect_with_handshake(None, rules);
+            self.connect_with_handshake(None, release);
             require_precondition(
                 self.nodes[n].is_standalone && self.nodes[n].disk == Disk::UpToDate,
             )?;
@@ -171,10 +173,15 @@ impl World {
         Some(())
     }
 
-    fn take_over(&mut self, n: usize, declares_data_current: bool, rules: Rules) -> Option<()> {
+    fn take_over(
+        &mut self,
+        n: usize,
+        declares_data_current: bool,
+        release: ModelledRelease,
+    ) -> Option<()> {
         let node = self.nodes[n];
         require_precondition(node.is_on && self.link == Link::Disconnected && !self.is_serving(n))?;
-        let is_allowed_without_declaration = match self.standing(n, rules) {
+        let is_allowed_without_declaration = match self.standing(n, release) {
             // On a Primary, a takeover only resumes the suspended writes.
             _ if node.is_primary => true,
             Standing::Ahead { .. } => true,
@@ -201,14 +208,14 @@ impl World {
 
     /// Models `resolve-split-brain`. The victim's writes are saved first, so overwriting them does
     /// not count as a loss.
-    fn resolve_split_brain(&mut self, victim: usize, rules: Rules) -> Option<()> {
+    fn resolve_split_brain(&mut self, victim: usize, release: ModelledRelease) -> Option<()> {
         let survivor = 1 - victim;
-        let reports_split_brain = |n: usize| self.standing(n, rules) == Standing::Diverged;
+        let reports_split_brain = |n: usize| self.standing(n, release) == Standing::Diverged;
         require_precondition((0..2).any(reports_split_brain))?;
         self.nodes[victim].has_unreplicated_writes = false;
         self.loss_of_good_block_is_accepted |= self.bad_block_is_marked_out_of_sync
             && self.nodes[survivor].guards.damage == DamageSuspicion::None;
-        self.update_resync_guards(victim, GuardEvent::WritesDiscarded, rules);
+        self.update_resync_guards(victim, GuardEvent::WritesDiscarded, release);
         let node = &mut self.nodes[victim];
         (node.is_primary, node.is_suspended, node.is_owner) = (false, false, false);
         node.generations.begin_generation_unless_ahead();
@@ -224,7 +231,7 @@ impl World {
             (node.is_standalone, node.split_brain) = (false, false);
         }
         self.nodes[survivor].is_owner = true;
-        self.connect_with_handshake(Some(victim), rules);
+        self.connect_with_handshake(Some(victim), release);
         Some(())
     }
 }

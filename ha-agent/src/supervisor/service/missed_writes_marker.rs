@@ -18,7 +18,7 @@ use crate::supervisor::node::{Context, RETRY_DELAY};
 /// How long a detach waits for the marker to be saved, in case the state directory hangs.
 const MARKER_SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) struct DiskMarker {
+pub(crate) struct MissedWritesMarker {
     pub(crate) is_set: bool,
     /// The value of `is_set` that was last saved in the state directory.
     saved_is_set: bool,
@@ -30,9 +30,9 @@ pub(crate) struct DiskMarker {
     pub(crate) detach_is_pending: bool,
 }
 
-impl DiskMarker {
+impl MissedWritesMarker {
     pub(super) fn new(is_set: bool) -> Self {
-        DiskMarker {
+        MissedWritesMarker {
             is_set,
             saved_is_set: is_set,
             next_save_at: Duration::ZERO,
@@ -50,10 +50,10 @@ impl DiskMarker {
 }
 
 impl Service {
-    /// Sets or clears the disk marker, and saves it. Returns whether the marker is saved, or
-    /// [`MARKER_SAVE_TIMEOUT`] has passed since it changed.
-    pub(crate) fn set_disk_marker(&mut self, cx: &mut Context<'_>, is_set: bool) -> bool {
-        let marker = &mut self.disk_marker;
+    /// Sets or clears the missed-writes marker, and saves it. Returns whether the marker is saved,
+    /// or [`MARKER_SAVE_TIMEOUT`] has passed since it changed.
+    pub(crate) fn set_missed_writes_marker(&mut self, cx: &mut Context<'_>, is_set: bool) -> bool {
+        let marker = &mut self.missed_writes_marker;
         if std::mem::replace(&mut marker.is_set, is_set) != is_set {
             marker.changed_at = cx.now;
         }
