@@ -31,7 +31,7 @@ fn endless_input_is_refused() {
 }
 
 #[test]
-fn the_limit_applies_to_each_line() {
+fn read_line_applies_the_size_limit_to_each_line_and_refuses_a_longer_one() {
     let mut input = &b"abc\n\nlast"[..];
     let lines: Vec<_> = std::iter::from_fn(|| read_line(&mut input, FOUR).unwrap()).collect();
     assert_eq!(lines, [&b"abc\n"[..], b"\n", b"last"]);
@@ -46,7 +46,7 @@ fn drain_keeps_bytes_up_to_the_limit_and_consumes_the_rest() {
 }
 
 #[test]
-fn encodings_and_line_ends_read_the_same() {
+fn utf8_and_utf16_with_bom_crlf_or_cr_decode_to_the_same_text() {
     let windows = "\u{feff}caf\u{e9}\r\nb\r\n";
     for bytes in [
         windows.into(),

@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parent_is_found_among_received_snapshots_and_when_sending_back() {
+    fn a_parent_is_found_if_both_sides_received_it_or_it_came_from_the_target() {
         // Both sides received 70 and 71 from a third machine.
         let here = [info(256, 2, 0, 70, 20), info(257, 3, 2, 71, 30)];
         let there = [info(300, 12, 0, 70, 5)];

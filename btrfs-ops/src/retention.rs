@@ -971,7 +971,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_keep_the_first_snapshot_of_a_quarter_and_those_below_the_minimum_age() {
+    fn retention_keeps_the_first_snapshot_of_a_quarter_and_those_below_the_minimum_age() {
         let quarters = Limits {
             quarterly: Range::exactly(3),
             ..Limits::default()
@@ -1176,7 +1176,7 @@ mod tests {
         }
 
         #[test]
-        fn any_limits_keep_at_most_their_count_and_no_more_when_space_is_scarce(
+        fn random_retention_limits_are_never_exceeded_and_scarce_space_keeps_no_extra_snapshot(
             minutes in proptest::collection::vec(0i64..2_000_000, 0..60),
             numbers in proptest::array::uniform8(0u32..8),
             age in 0u64..100_000,

@@ -2,8 +2,9 @@
 //! The kernel's interface: structures, ioctl numbers and one thin function for each ioctl.
 //!
 //! Constants and layouts are those of `include/uapi/linux/btrfs.h` and `btrfs_tree.h`; constants
-//! have their C names. Every layout is checked at compile time; the test `numbers_match_the_header`
-//! compares numbers and sizes with the installed header.
+//! have their C names. Every layout is checked at compile time; the test
+//! `ioctl_numbers_struct_sizes_and_constants_match_the_kernel_headers` compares numbers and sizes
+//! with the installed header.
 //!
 //! Structures that the kernel fills are zeroed first, so fields that an older kernel does not know
 //! are zero.
@@ -890,7 +891,7 @@ mod tests {
     #[test]
     #[allow(clippy::useless_conversion, reason = "with musl the number is a c_int")]
     #[cfg_attr(miri, ignore = "runs a C compiler")]
-    fn numbers_match_the_header() {
+    fn ioctl_numbers_struct_sizes_and_constants_match_the_kernel_headers() {
         let mut program = String::from(
             "#include <stdio.h>\n#include <stddef.h>\n#include <linux/magic.h>\n\
              #include <linux/fs.h>\n#include <linux/btrfs.h>\n#include <linux/btrfs_tree.h>\nint main(void) {\n",

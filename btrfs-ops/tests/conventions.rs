@@ -4,7 +4,7 @@
 use btrfs_ops::*;
 
 #[test]
-fn handles_and_state_move_between_threads() {
+fn handles_options_and_errors_can_be_sent_to_another_thread() {
     fn send<T: Send + 'static>() {}
     fn clone<T: Clone + Send + 'static>() {}
     send::<(
@@ -33,7 +33,7 @@ fn handles_and_state_move_between_threads() {
 
 #[cfg(feature = "tracing")]
 #[test]
-fn changes_and_queries_are_logged() {
+fn changes_are_logged_at_debug_level_and_queries_at_trace_level() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let subscriber = tracing_subscriber::fmt()
         .with_max_level(tracing::Level::TRACE)

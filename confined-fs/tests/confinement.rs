@@ -51,7 +51,7 @@ fn remove_tree(dir: &Dir, name: &str) -> Result<(), Error> {
 }
 
 #[test]
-fn no_path_leaves_the_root() {
+fn paths_that_leave_the_root_by_symlink_dot_dot_or_leading_slash_are_refused() {
     let scene = Scene::new();
     let (root, before) = (scene.dir("root"), scene.host());
     let absolute = scene.at("host/marker");

@@ -626,7 +626,7 @@ mod tests {
 
     #[test]
     #[cfg(feature = "drbd-nl")]
-    fn drbd_nl_knows_the_same_options() {
+    fn drbd_conf_and_drbd_nl_define_the_same_options() {
         use drbd_nl::{DeviceOptions, DiskOptions, NetOptions, PeerDeviceOptions, ResourceOptions};
         use std::collections::BTreeSet;
 

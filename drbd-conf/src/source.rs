@@ -211,14 +211,14 @@ mod tests {
     }
 
     #[test]
-    fn columns_count_characters() {
+    fn error_columns_count_characters_instead_of_bytes() {
         let l = at("a\n  \u{e4}\u{f6} xyz;\n", "xyz");
         assert_eq!((l.line, l.column, l.width), (2, 6, 3));
         assert_eq!(l.text, "  \u{e4}\u{f6} xyz;");
     }
 
     #[test]
-    fn secrets_are_not_shown() {
+    fn a_syntax_error_in_a_shared_secret_statement_masks_the_secret() {
         for statement in [
             "shared_secret HUSH;",
             "Shared-Secert \"HUSH\"",

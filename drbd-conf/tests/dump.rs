@@ -730,7 +730,7 @@ fn host_names_are_matched_to_the_node_as_by_drbdadm() {
 }
 
 #[test]
-fn one_replica_has_no_connection_and_needs_no_address() {
+fn a_resource_with_one_host_needs_no_address_and_is_brought_up_as_by_drbdadm() {
     let Some(drbdadm) = drbdadm() else { return };
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("drbd.conf");

@@ -60,7 +60,7 @@ fn one(section: Section, name: &str, value: &str) -> String {
 }
 
 #[test]
-fn is_read_by_agrees_with_each_drbdadm_release_for_every_option() {
+fn every_option_is_predicted_readable_exactly_if_that_drbdadm_release_accepts_it() {
     let Some(readers) = readers() else { return };
     let (mut tried, mut refused) = (0, [0, 0]);
     for (section, name, values) in every_option() {
@@ -84,7 +84,7 @@ fn is_read_by_agrees_with_each_drbdadm_release_for_every_option() {
 }
 
 #[test]
-fn fit_makes_every_option_readable_by_each_drbdadm_release() {
+fn every_option_rewritten_for_a_drbdadm_release_is_accepted_by_that_release() {
     let Some(readers) = readers() else { return };
     for (section, name, values) in every_option() {
         for value in values {
@@ -112,7 +112,7 @@ fn fit_makes_every_option_readable_by_each_drbdadm_release() {
 }
 
 #[test]
-fn sections_and_statements_are_judged_and_fitted_for_each_drbdadm_release() {
+fn sections_that_a_drbdadm_release_refuses_are_detected_and_rewritten_where_possible() {
     let Some(readers) = readers() else { return };
     let node_id = with("", "node-id 0;").replace("7788; }\n}", "7788; node-id 1; }\n}");
     let connection = "connection { host alpha; host beta; net { timeout 60; } }";
@@ -178,7 +178,7 @@ fn sections_and_statements_are_judged_and_fitted_for_each_drbdadm_release() {
 }
 
 #[test]
-fn an_option_given_twice_is_refused_by_drbdadm_9_and_merged_by_fit() {
+fn an_option_given_twice_is_refused_by_drbdadm_9_and_accepted_after_the_rewrite() {
     let Some(readers) = readers() else { return };
     let no_ids = with("", "").replace("device", "connection { host alpha; host beta; } device");
     let same_ids = with("", "node-id 1;").replace("7788; }\n}", "7788; node-id 1; }\n}");

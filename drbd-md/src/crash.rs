@@ -237,7 +237,7 @@ fn interrupted_restore_leaves_old_new_or_unfinished_metadata() {
 }
 
 #[test]
-fn a_slot_is_freed_only_after_its_bits_are_reset() {
+fn forget_peer_interrupted_at_any_write_is_completed_by_a_rerun() {
     let (image, whole) = (Image::new(MIB), Image::new(0));
     let mut sb = used(&image, &CreateOptions::v09(3), true);
     sb.peers[3].bitmap_index = Some(1);

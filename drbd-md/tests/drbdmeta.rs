@@ -399,7 +399,7 @@ fn an_old_format_activity_log_is_converted_as_by_drbdmeta() {
 }
 
 #[test]
-fn v09_metadata_from_drbdmeta_is_read_and_overwritten_only_if_named() {
+fn v09_metadata_from_drbdmeta_is_read_and_overwritten_only_with_explicit_consent() {
     let Some(drbdmeta) = drbdmeta() else { return };
     let dir = scratch();
     let image = dir.path().join("image");

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_core_is_preferred_to_the_advertised_version() {
+    fn the_core_version_in_proc_drbd_takes_precedence_over_the_emulated_8_4_version() {
         for (text, release) in [
             (
                 "version: 8.4.11 (api:1/proto:86-101)\nsrcversion: 0\n",
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn releases_are_read_and_compared() {
+    fn drbd_versions_are_parsed_and_compared_with_the_minimum_of_their_branch() {
         let parse = |text| Release::parse(text);
         assert_eq!(parse("8.4.11"), Some(Release::new(8, 4, 11)));
         assert_eq!(parse("9.3.0-rc.1\n"), Some(Release::new(9, 3, 0)));

@@ -400,7 +400,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_name_the_object_and_the_code() {
+    fn a_refusal_message_names_the_drbd_object_and_the_kernels_return_code() {
         let refused = |dialect, ret_code| {
             Error::new(
                 "new-minor",

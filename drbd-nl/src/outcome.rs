@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_unknown_outcome_is_an_error() {
+    fn converting_an_outcome_to_a_result_fails_only_if_the_outcome_is_unknown() {
         assert!(Outcome::Done.done().is_ok() && Outcome::AlreadyThere.done().is_ok());
         let error = Outcome::Unknown.done().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unknown);

@@ -796,7 +796,7 @@ fn a_diskless_node_counts_as_no_copy_and_serves_from_its_peers() {
 }
 
 #[test]
-fn a_second_connection_of_8_4_is_refused() {
+fn a_second_connection_of_a_resource_is_refused_on_drbd_84() {
     let pair = Pair::in_sync(Dialect::V84);
     for (local, remote, ret_code) in [
         ("10.0.0.1:7788", "10.0.0.3:7788", 102),

@@ -211,7 +211,7 @@ fn wait_for_file(node: &uml_lab::Node, path: &str) {
 
 /// Refusals, each with its kind and the object's name.
 #[test]
-fn refusals_settings_and_module_reload_work_on_a_real_kernel() {
+fn refusal_option_and_module_reload_tests_pass_on_a_node() {
     let Some(lab) = Lab::builder()
         .name("drbd-nl-refusals")
         .packages(["drbd-utils"])

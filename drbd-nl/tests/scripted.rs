@@ -625,7 +625,7 @@ fn a_failed_role_change_may_have_taken_effect_unless_it_was_undone() {
 }
 
 #[test]
-fn a_second_attach_is_not_sent_to_drbd_9() {
+fn attaching_an_attached_volume_on_drbd_9_fails_without_sending_the_request() {
     let (drbd, script) = script_of(2, |request, _| dumps(request, 9));
     let attach = Operation::Attach {
         minor: Minor(0),
@@ -802,7 +802,7 @@ fn a_snapshot_is_retaken_if_an_event_arrives_during_the_dump() {
 /// The position of an event matters: before the first answer, all dumps include
 /// it; after it, the dumps are read again. Calls of the helper change nothing.
 #[test]
-fn only_a_state_event_or_loss_after_the_first_reply_repeats_the_dumps() {
+fn a_snapshot_is_retaken_only_if_a_state_event_or_overrun_follows_the_first_reply() {
     let change = || live(resource(cmd::RESOURCE_STATE, "r0", 1, Some(2)), 7);
     for (command, at, step, readings) in [
         (cmd::GET_RESOURCES, 0, change(), 1),
@@ -950,7 +950,7 @@ fn updates<T: Transport>(watcher: &mut drbd_nl::Watcher<T>) -> Vec<String> {
 }
 
 #[test]
-fn a_watcher_puts_events_in_order() {
+fn a_watcher_applies_reordered_events_by_sequence_number() {
     let (drbd, script) = script(|_, _| initial_state(2));
     let mut watcher = drbd.watch().unwrap();
     assert_eq!(
@@ -1185,7 +1185,7 @@ fn a_watcher_rereads_the_state_on_refresh_or_an_orphaned_event() {
 }
 
 #[test]
-fn a_refresh_keeps_nothing_of_earlier_states() {
+fn refreshing_a_watcher_drops_resources_that_the_new_dump_lacks() {
     const STATES: [&[&str]; 5] = [&["a", "b", "c"], &["b"], &["d"], &["a", "c"], &[]];
     let (drbd, _) = script(|_, asked| {
         let names = STATES[asked].iter();
@@ -1244,7 +1244,7 @@ fn irrelevant_updates_do_not_extend_a_wait_past_its_deadline() {
 }
 
 #[test]
-fn events_during_the_dump_are_merged() {
+fn events_that_arrive_during_the_initial_dump_are_merged_into_the_watchers_state() {
     let (drbd, _) = script(|_, _| {
         vec![
             // Out of order, and about an object that is missing in the dump.

@@ -357,7 +357,7 @@ fn files_left_by_an_interrupted_apply_do_not_count_as_a_local_edit() {
 }
 
 #[test]
-fn apply_on_a_node_that_is_behind_suggests_from_with_either_node() {
+fn apply_on_a_node_with_an_older_configuration_suggests_choosing_the_source_node() {
     let mut survey = healthy();
     survey
         .edit(0, "20s", "25s")
@@ -596,7 +596,7 @@ fn replacing_a_disk_or_node_is_refused_without_a_healthy_source_replica() {
 }
 
 #[test]
-fn create_with_other_options_corrects_only_an_unfinished_store() {
+fn create_rerun_with_other_options_is_accepted_only_before_the_file_system_exists() {
     fn create(algorithm: &str) -> Create {
         let nodes = [("a", [10, 0, 0, 1]), ("b", [10, 0, 0, 2])];
         let mut create = Create::new(

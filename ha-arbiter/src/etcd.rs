@@ -522,7 +522,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_not_printed() {
+    fn debug_output_hides_the_etcd_password_and_client_key() {
         let options = EtcdOptions::new(["http://127.0.0.1:2379"])
             .user("ann", "hush")
             .client_certificate("certificate", "hush");

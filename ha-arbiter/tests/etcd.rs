@@ -231,7 +231,7 @@ fn requests_succeed_only_while_a_majority_of_members_answers() {
 }
 
 #[test]
-fn only_one_connection_waits_for_a_lost_member() {
+fn after_one_client_timed_out_on_a_silent_member_later_clients_skip_that_member() {
     let server = Server::start(1, &[]);
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut endpoints = vec![format!("http://{}", silent.local_addr().unwrap())];
@@ -247,7 +247,7 @@ fn only_one_connection_waits_for_a_lost_member() {
 }
 
 #[test]
-fn only_the_leader_hands_over_and_only_to_a_member_that_answers() {
+fn raft_leadership_is_transferred_only_by_the_leader_and_to_a_member_that_answers() {
     // A busy machine must cause no election.
     let server = Server::start(3, &["--election-timeout=10000"]);
     let (endpoints, leader, foreign) = (server.endpoints(), server.leader(), Server::start(1, &[]));

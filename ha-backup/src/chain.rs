@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_years_of_hourly_streams_are_walked_once() {
+    fn needed_streams_are_found_in_a_chain_of_ten_years_of_hourly_backups() {
         let all: Vec<_> = (1..=87_600).map(|id| stream(id, id - 1)).collect();
         assert_eq!(
             Chains::new(&all).needed_by(all.iter()).unwrap().len(),

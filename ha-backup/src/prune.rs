@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_from_the_future_does_not_replace_the_newest() {
+    fn prune_keeps_the_newest_past_snapshot_beside_one_dated_in_the_future() {
         let files = [
             ("20200101T000000Z", 1, 0),
             ("20210101T000000Z", 2, 0),

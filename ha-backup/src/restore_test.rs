@@ -207,7 +207,7 @@ mod tests {
     use crate::restore::HOST_NAME_MAX;
 
     #[test]
-    fn the_temporary_name_is_a_valid_host_name() {
+    fn temporary_name_of_a_restore_test_never_exceeds_the_host_name_limit() {
         assert_eq!(temporary_name("web", 7), "web-restore-test-7");
         for letter in ["a", "ä", "語"] {
             for length in 1..=ContainerName::MAX / letter.len() {

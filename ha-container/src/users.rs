@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_reference_to_a_containers_directory_makes_the_referrer_a_user() {
+    fn a_container_whose_config_refers_into_anothers_directory_is_listed_as_using_it() {
         let dir = tempfile::tempdir().unwrap();
         let top = dir.path().canonicalize().unwrap();
         let (lxcpath, home) = (top.join("lxc"), top.join("lxc/files"));

@@ -143,7 +143,7 @@ fn no_module_imports_from_a_higher_layer() {
 }
 
 #[test]
-fn upward_imports_are_found_in_every_spelling() {
+fn layer_check_detects_grouped_relative_and_aliased_imports_from_a_higher_layer() {
     for (code, count) in [
         ("use crate::base::{exit, human};", 0),
         ("use crate::{base::{exit, human}, node::Node};", 1),

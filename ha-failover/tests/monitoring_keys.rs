@@ -16,7 +16,7 @@ fn parse(resource: &str, automatic: &str, container: &str) -> Result<Resource> {
 }
 
 #[test]
-fn a_profile_fills_in_only_omitted_keys() {
+fn timing_profile_sets_lease_and_grace_unless_they_are_given_explicitly() {
     for (keys, times) in [
         ("", (30, 1)),
         ("timing = 'relaxed'", (30, 1)),
@@ -35,7 +35,7 @@ fn a_profile_fills_in_only_omitted_keys() {
 }
 
 #[test]
-fn omitted_keys_are_not_part_of_the_digest() {
+fn omitted_monitoring_keys_are_not_part_of_the_placement_digest() {
     let canonical = parse("", "", "").unwrap().canonical().to_string();
     for key in ["timing", "heartbeat", "client_network"] {
         assert!(!canonical.contains(key), "{canonical}");
@@ -54,7 +54,7 @@ fn client_networks_default_to_the_bridges() {
 }
 
 #[test]
-fn urls_are_completed_and_their_queries_hidden() {
+fn health_check_url_gets_a_default_port_and_path_and_its_query_is_masked() {
     for (written, full) in [
         ("http://10.1.0.20", "http://10.1.0.20:80/"),
         ("http://[fd00::1]?a#b", "http://[fd00::1]:80/?a"),

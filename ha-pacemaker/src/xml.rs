@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_degraded_instance_is_listed_with_the_failures() {
+    fn degraded_attribute_of_a_node_is_listed_as_a_failed_monitor_action() {
         let seen = r#"<node_attributes><node name="node2">
             <attribute name="master-r0" value="1000"/>
             <attribute name="failover-degraded-r00" value="another store"/>

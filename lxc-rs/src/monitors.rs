@@ -309,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn monitors_are_found_by_their_sockets() {
+    fn lxc_monitors_are_found_by_their_command_sockets_in_proc_net_unix() {
         // The published test values.
         assert_eq!(fnv(b""), 0xcbf2_9ce4_8422_2325);
         assert_eq!(fnv(b"foobar"), 0x8594_4171_f739_67e8);

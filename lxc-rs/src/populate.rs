@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_local_closure_is_neither_called_nor_dropped_on_another_thread() {
+    fn a_closure_that_is_not_send_is_neither_called_nor_dropped_on_another_thread() {
         let shared = Rc::new(());
         let local = || {
             let copy = Rc::clone(&shared);

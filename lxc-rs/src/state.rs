@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn states_round_trip() {
+    fn container_states_round_trip_through_text_and_an_invalid_one_is_refused() {
         for state in State::ALL {
             assert_eq!(state.to_string().parse::<State>().unwrap(), state);
         }

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn incomplete_input_gives_no_statistics() {
+    fn incomplete_cpu_or_network_counter_files_give_no_statistics() {
         assert_eq!(parse_cpu("nr_periods 0\nnr_throttled 0\n"), None);
         assert_eq!(keyed("kernel_stack 1\nkernel 2\n", "kernel"), Some(2));
         assert!(parse_network("Inter-|   Receive\n eth0: 1 2 3\n:\n").is_empty());

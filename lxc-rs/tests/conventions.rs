@@ -177,7 +177,7 @@ impl tracing::Subscriber for Recorder {
 }
 
 #[test]
-fn requests_are_traced_without_values() {
+fn trace_events_name_the_operation_and_container_but_no_config_value() {
     let (_dir, mut m1) = stopped_container();
     let events = Arc::default();
     tracing::subscriber::set_global_default(Recorder(Arc::clone(&events))).unwrap();

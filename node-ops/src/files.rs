@@ -444,7 +444,7 @@ mod tests {
     // Fault 55: another user creates a symbolic link in the place of a data file, umask 0 | links and umask | the link is
     //   not followed, the file is only readable by root
     #[test]
-    fn a_planted_link_is_not_followed() {
+    fn creating_opening_or_replacing_a_file_does_not_follow_a_symlink_in_its_place() {
         let dir = tempfile::tempdir().unwrap();
         let victim = dir.path().join("victim");
         fs::write(&victim, "precious").unwrap();
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_others_could_read_becomes_private() {
+    fn opening_a_world_readable_file_changes_its_mode_to_0600() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("old");
         fs::write(&path, "kept").unwrap();

@@ -57,7 +57,7 @@ fn mount_and_holder_tests_pass_on_a_node() {
         return;
     };
     let tests = [
-        "mkfs_creates_btrfs_and_refuses_to_overwrite_unnamed_data",
+        "mkfs_creates_btrfs_and_overwrites_existing_data_only_with_explicit_consent",
         "mount_is_idempotent_and_applies_subvolume_and_read_only_options",
         "mount_refuses_bad_sources_and_targets_and_mounts_nothing",
         "a_second_device_with_the_uuid_of_a_mounted_one_is_refused",
@@ -242,7 +242,7 @@ fn wipe(device: &str) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn mkfs_creates_btrfs_and_refuses_to_overwrite_unnamed_data() {
+fn mkfs_creates_btrfs_and_overwrites_existing_data_only_with_explicit_consent() {
     let (device, second) = (Path::new(DEVICE), Path::new(SECOND));
     assert_eq!(find_btrfs(device).unwrap(), None);
     let made = mkfs_btrfs(device, "store one", Overwrite::Nothing, DEADLINE).unwrap();

@@ -157,7 +157,7 @@ fn series(text: &str) -> String {
 }
 
 #[test]
-fn each_state_fires_its_alerts() {
+fn each_cluster_state_fires_exactly_the_expected_prometheus_alerts() {
     let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("alerts.yml");
     let mut tests = format!(
         "rule_files: [{}]\nevaluation_interval: 5m\ntests:\n",
@@ -329,7 +329,7 @@ fn generated_schema() -> String {
 }
 
 #[test]
-fn documents_match_the_schema() {
+fn status_documents_and_notifications_of_every_state_match_the_json_schema() {
     golden::check("statusd/schema/failover-statusd.json", generated_schema());
     for (_, snapshot) in states() {
         let notifications = notifications(&snapshot);
@@ -624,7 +624,7 @@ fn events(notifications: &[Notification]) -> Vec<String> {
 }
 
 #[test]
-fn a_standby_reports_no_unknown_state_while_etcd_shows_the_peer_as_active() {
+fn a_disconnected_standby_sends_no_notification_while_etcd_shows_the_peer_as_active() {
     let mut apart = state("owner-lost");
     apart.stores[0]
         .agent
@@ -713,7 +713,7 @@ fn a_connected_peer_whose_status_is_late_is_reported_only_if_that_lasts() {
 }
 
 #[test]
-fn a_connected_peer_whose_agent_would_not_act_is_reported_only_if_that_lasts() {
+fn agent_unable_to_fail_over_is_notified_by_its_peer_only_if_that_lasts() {
     let (well, mut refuses) = (state("well"), state("agent-not-able"));
     let own = reported(&[(&well, 70), (&refuses, 10), (&well, 10)]);
     assert_eq!(events(&own), ["degraded", "well"]);
@@ -726,7 +726,7 @@ fn a_connected_peer_whose_agent_would_not_act_is_reported_only_if_that_lasts() {
 }
 
 #[test]
-fn a_healthy_store_whose_active_node_becomes_known_is_not_reported() {
+fn first_learning_the_active_node_of_a_healthy_store_sends_no_notification() {
     let mut early = state("well");
     early.stores[0].overview.nodes.clear();
     let all = reported(&[(&early, 10), (&state("well"), 100)]);
@@ -769,7 +769,7 @@ fn a_move_soon_after_the_start_of_the_daemon_is_notified() {
 }
 
 #[test]
-fn a_failover_without_a_known_former_owner_ends_with_moved() {
+fn takeover_is_notified_as_moved_even_if_the_former_owner_is_unknown() {
     let (mut unknown, mut taken) = (state("owner-lost"), state("calm"));
     unknown.stores[0].figures = taken.stores[0].figures.clone();
     let takeover = json!({"began": "now", "request": "takeover", "outcome": "done"});

@@ -123,7 +123,7 @@ fn generated(page: &str, mark: &str, content: &str) {
 
 /// A comment `Fault N` marks a test of row N. Every row needs a test, and every mark a row.
 #[test]
-fn every_fault_has_a_test() {
+fn every_row_of_the_fault_table_has_a_test_and_every_fault_mark_a_row() {
     let marks = git(&["grep", "--untracked", "-oE", "^ *(//|#) Fault [0-9]+"]);
     let mut tests: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     for mark in marks.lines() {

@@ -197,7 +197,7 @@ fn service_returns_after_both_nodes_reboot_with_debian_units_installed() {
 }
 
 #[test]
-fn handlers_and_module_options_stay_in_effect() {
+fn site_drbd_handlers_and_modprobe_options_still_apply_with_our_helper_installed() {
     let handlers = r#"common { handlers {
         before-resync-target "echo before >>/run/handled; test ! -e /run/veto";
         after-resync-target "echo after >>/run/handled";

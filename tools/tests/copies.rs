@@ -7,7 +7,7 @@ use testkit::Cluster;
 /// Inside a node: a complete online verify.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_run_an_online_verify() {
+fn inner_helper_process_runs_an_online_verify() {
     testkit::verify(None);
 }
 
@@ -25,7 +25,7 @@ fn differences_found_by_verify_block_a_switchover_until_a_resync() {
     armed.until("await-peer-secondary");
     cluster
         .node("node1")
-        .run_test("inner_run_an_online_verify")
+        .run_test("inner_helper_process_runs_an_online_verify")
         .unwrap();
     let armed = armed.wait();
     assert_ne!(armed.status, Some(0), "{armed:#?}");

@@ -139,7 +139,7 @@ fn play_all(name: &str, cases: &[Case]) {
 /// Two kill points on each node, selected by a seed that is printed.
 // Fault 45
 #[test]
-fn a_rerun_converges_after_kill_9() {
+fn rerun_completes_a_switchover_killed_at_random_points() {
     let seed = std::env::var("CRASH_SEED")
         .ok()
         .and_then(|s| s.parse().ok())
@@ -164,7 +164,7 @@ fn a_rerun_converges_after_kill_9() {
 // Fault 45
 #[test]
 #[ignore = "deep"]
-fn deep_a_rerun_converges_after_kill_9_everywhere() {
+fn deep_rerun_completes_a_switchover_killed_at_every_point() {
     play_all("failover-crash-all", &all());
 }
 
@@ -714,7 +714,8 @@ fn new_state_directory_survives_an_immediate_power_cut() {
     };
     let mount = "/bin/busybox mkdir /disk && /bin/busybox mount -t btrfs /dev/ubda /disk";
     sh(&format!("mkfs.btrfs -q /dev/ubda && {mount}"));
-    node.run_test("inner_create_the_state_directory").unwrap();
+    node.run_test("inner_helper_process_creates_the_state_directory")
+        .unwrap();
     node.kill().unwrap();
     node.boot().unwrap();
     sh(mount);
@@ -723,6 +724,6 @@ fn new_state_directory_survives_an_immediate_power_cut() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_create_the_state_directory() {
+fn inner_helper_process_creates_the_state_directory() {
     StateDir::open(Path::new("/disk/lib/ha-failover"), "r0").unwrap();
 }

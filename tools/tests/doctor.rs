@@ -216,7 +216,7 @@ fn clean_setup_has_no_findings() {
 }
 
 #[test]
-fn the_default_bridge_of_debian_is_needed_only_if_used() {
+fn missing_lxcbr0_is_reported_only_if_a_container_uses_it() {
     let stock = Setup::clean()
         .with("default.conf", "br7", "lxcbr0")
         .file("beta/etc/default/lxc-net", "USE_LXC_BRIDGE=\"false\"\n")
@@ -575,7 +575,7 @@ fn fixed_seed_setup_comes_up_on_real_drbd() {
         .run_test("inner_drbdadm_9_accepts_the_fixed_drbd_conf")
         .unwrap();
     // First configured by us, then by drbdadm; then in the other order.
-    on_both("inner_create_drbd_metadata_on_both_disks");
+    on_both("inner_helper_process_creates_drbd_metadata_on_both_disks");
     on_both("inner_our_adjust_brings_resources_up_with_the_fencing_policy");
     on_both("inner_drbdadm_adjust_finds_nothing_to_do_after_our_adjust");
     on_both("inner_drbdadm_up_connects_the_resources");
@@ -650,7 +650,7 @@ fn inner_drbdadm_9_accepts_the_fixed_drbd_conf() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_create_drbd_metadata_on_both_disks() {
+fn inner_helper_process_creates_drbd_metadata_on_both_disks() {
     use drbd_md::{CreateOptions, Target, create};
     let drbd = drbd_nl::Drbd::open().unwrap();
     for (name, disk) in [("/dev/sdb1", "/dev/ubda"), ("/dev/sdc1", "/dev/ubdb")] {
@@ -1071,7 +1071,7 @@ fn files_included_by_an_lxc_config_are_checked_too() {
 }
 
 #[test]
-fn bridges_are_found_in_each_network_manager() {
+fn bridges_are_found_in_ifupdown_networkd_networkmanager_netplan_and_lxc_net_files() {
     let sourced = || {
         on_both_nodes(
             Setup::clean(),
@@ -1169,7 +1169,7 @@ fn on_both_nodes(setup: Setup, path: &str, text: &str) -> Setup {
 }
 
 #[test]
-fn only_veth_needs_a_bridge() {
+fn missing_bridge_is_reported_only_for_veth_interfaces() {
     for (text, missing) in [
         (
             "lxc.net.0.type = macvlan\nlxc.net.0.macvlan.mode = bridge\nlxc.net.0.link = eth0\n",
@@ -1281,7 +1281,7 @@ fn a_container_directory_may_be_a_link() {
 }
 
 #[test]
-fn the_lxcpath_of_the_placement_is_searched() {
+fn containers_in_the_lxcpath_that_the_placement_names_are_checked() {
     let mut placed = Setup::clean().file("alpha/data/c/web/config", "lxc.tty = 4\n");
     assert_eq!(codes(&placed.run().1), [""; 0]);
     let placement = placed.placement.as_mut().unwrap();
@@ -1339,7 +1339,7 @@ fn requirement_findings(setup: &Setup, prepare: impl FnOnce(&Path)) -> String {
 }
 
 #[test]
-fn a_requirement_that_only_one_tree_meets_is_missing_on_the_other_node() {
+fn hook_include_or_id_range_present_on_only_one_node_is_reported_for_the_other() {
     for (config, file, text) in [
         ("lxc.hook.pre-start = /etc/lxc/hook a", "etc/lxc/hook", "#!"),
         (
@@ -1421,7 +1421,7 @@ fn requirements_that_file_trees_cannot_show_are_reported_as_not_checked() {
 }
 
 #[test]
-fn links_in_a_tree_are_followed_as_on_its_node() {
+fn symlinks_in_a_copied_node_tree_resolve_inside_that_tree_instead_of_on_the_host() {
     let setup = with_db("lxc.hook.pre-start = /etc/lxc/hook").file("alpha/srv/data/hook", "#!");
     let with_link_on_beta = |target: &str| {
         requirement_findings(&setup, |dir| {

@@ -19,7 +19,7 @@ fn findings(files: &[(&str, &str)]) -> Vec<Finding> {
 }
 
 #[test]
-fn drbd_9_before_the_fixes_for_lost_writes_is_named() {
+fn drbd_9_version_with_known_lost_write_bugs_gets_a_warning_with_the_fixed_version() {
     for (version, upgrade) in [
         ("8.4.11 (api:1/proto:86-101)", None),
         ("9.1.23", Some("9.2.21")),

@@ -6,7 +6,7 @@ use testkit::{Cluster, DEADLINE, DRBD_CONF, PLACEMENT};
 
 /// To tell of the end of a resync again, a node with DRBD 8.4 pauses and resumes it.
 #[test]
-fn reporting_the_end_of_a_resync_again_resumes_only_its_own_sync_pause() {
+fn repeated_end_of_resync_report_keeps_an_operators_sync_pause_but_not_a_leftover_one() {
     let Some(cluster) = Cluster::boot_with("failover-report", DRBD_CONF, PLACEMENT) else {
         return;
     };

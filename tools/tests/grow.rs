@@ -260,7 +260,7 @@ fn store_grows_under_a_running_container_without_losing_writes() {
 /// `kill -9` before, inside and after every step: running it again reaches the new size.
 #[test]
 #[ignore = "deep"]
-fn deep_a_rerun_converges_after_kill_9() {
+fn deep_rerun_completes_a_grow_killed_at_every_point() {
     let Some(cluster) = boot("failover-grow-crash") else {
         return;
     };

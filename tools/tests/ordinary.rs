@@ -178,7 +178,7 @@ fn inner_option_check_rejects_exactly_the_options_that_mount_rejects() {
 }
 
 #[test]
-fn a_symbolic_link_does_not_change_the_digest() {
+fn symlinked_mount_point_is_resolved_without_changing_the_placement_digest() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().canonicalize().unwrap().join(name);
     let text = PLACEMENT.replace("/srv/store1", at("link").to_str().unwrap());

@@ -797,7 +797,7 @@ fn deep_failover_succeeds_with_the_vote_of_a_quorum_device() {
 /// lacks the options that Pacemaker 3 deprecates.
 #[test]
 #[ignore = "takes minutes"]
-fn deep_partial_failures_are_recovered() {
+fn deep_hung_container_is_restarted_and_a_lost_client_network_or_disk_moves_the_store() {
     let Some(all) = managed("partial", Votes::TwoNode) else {
         return;
     };
@@ -834,7 +834,7 @@ fn deep_partial_failures_are_recovered() {
     let acknowledged = cluster.acknowledged("node2");
     cluster
         .node("node2")
-        .run_test("inner_force_detach_the_disk")
+        .run_test("inner_helper_process_force_detaches_the_disk")
         .unwrap();
     all.until_promoted("node1");
     all.serves_all("node1", acknowledged);
@@ -842,7 +842,7 @@ fn deep_partial_failures_are_recovered() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_force_detach_the_disk() {
+fn inner_helper_process_force_detaches_the_disk() {
     let cluster = ha_failover::Cluster::load(testkit::PLACEMENT_FILE).unwrap();
     cluster
         .node("r0")

@@ -163,7 +163,7 @@ fn boot() -> Option<Cluster> {
 }
 
 #[test]
-fn a_spoiled_standby_is_reported_or_takes_over() {
+fn preflight_faults_degrade_the_status_and_refuse_a_switchover_but_not_a_failover() {
     let Some(cluster) = boot() else {
         return;
     };
@@ -189,7 +189,7 @@ fn a_spoiled_standby_is_reported_or_takes_over() {
 
 #[test]
 #[ignore = "deep"]
-fn deep_every_way_to_spoil_a_standby_is_reported() {
+fn deep_every_preflight_fault_on_the_standby_degrades_the_status() {
     if let Some(cluster) = boot() {
         each_fault_degrades_and_refuses(&cluster, SPOILED);
     }

@@ -281,14 +281,14 @@ impl Quorum {
 /// Inside a node: the disk fails.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_detach_the_disk_as_failed() {
+fn inner_helper_process_detaches_the_disk_as_failed() {
     run(&Operation::DetachFailingIo { minor: Minor(0) });
 }
 
 /// Inside a node: writes without quorum wait from now on, instead of failing.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_set_on_no_quorum_to_suspend_io() {
+fn inner_helper_process_sets_on_no_quorum_to_suspend_io() {
     let waits = OnNoData::SuspendIo;
     run(&Operation::ChangeResourceOptions {
         resource: ResourceName::new("r0").unwrap(),
@@ -393,7 +393,7 @@ fn drbd9_each_node_or_link_loss_leaves_the_expected_roles_and_quorum() {
     for node in ["node1", "node2"] {
         cluster
             .node(node)
-            .run_test("inner_set_on_no_quorum_to_suspend_io")
+            .run_test("inner_helper_process_sets_on_no_quorum_to_suspend_io")
             .unwrap();
     }
     all.cut("node1", "node2");
@@ -414,7 +414,7 @@ fn drbd9_each_node_or_link_loss_leaves_the_expected_roles_and_quorum() {
 
     cluster
         .node("node1")
-        .run_test("inner_detach_the_disk_as_failed")
+        .run_test("inner_helper_process_detaches_the_disk_as_failed")
         .unwrap();
     let diskless = "Primary Diskless, quorum, with node2 and node3";
     let standby = with(standby, "with node1 and node3");

@@ -83,7 +83,7 @@ fn drbd84_refuses_three_nodes() {
 /// Inside node1: a complete online verify with node2.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_run_an_online_verify() {
+fn inner_helper_process_runs_an_online_verify() {
     testkit::verify(Some(1));
 }
 
@@ -94,7 +94,7 @@ fn found_to_differ(cluster: &Cluster) {
     cluster.corrupt_test_file("node2");
     cluster
         .node("node1")
-        .run_test("inner_run_an_online_verify")
+        .run_test("inner_helper_process_runs_an_online_verify")
         .unwrap();
     for (node, command) in [
         ("node1", &["release", "r0", "--to", "node2", "--alone"][..]),

@@ -4,7 +4,7 @@
 use testkit::{Cluster, PLACEMENT};
 
 #[test]
-fn an_unmount_is_retried() {
+fn slow_unmount_is_retried_on_a_node_and_then_fails_with_the_holder() {
     let Some(cluster) = Cluster::boot("failover-busy") else {
         return;
     };

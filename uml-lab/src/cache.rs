@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_the_kernel_cannot_take_is_refused() {
+    fn a_cache_directory_with_a_space_in_its_path_is_refused() {
         let error = Cache::open(Some(Path::new("/tmp/with space"))).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Invalid);
     }

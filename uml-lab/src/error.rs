@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_names_node_step_cause_and_console() {
+    fn an_error_message_names_the_node_step_cause_and_last_console_lines() {
         let error = Error::new(ErrorKind::Boot, "boot")
             .detail("mount /proc")
             .os(io::Error::from_raw_os_error(16))

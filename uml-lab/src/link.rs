@@ -636,7 +636,7 @@ mod tests {
     /// A node that missed the edge for all pending data reads its line again
     /// only when more arrives.
     #[test]
-    fn a_node_that_missed_a_serial_notification_is_sent_more_bytes() {
+    fn a_node_that_stalls_on_its_serial_line_is_woken_with_extra_bytes() {
         let (ours, theirs) = UnixStream::pair().unwrap();
         theirs.set_read_timeout(Some(REPLY / 2)).unwrap();
         let share = Arc::new(Share::new(PathBuf::new()));

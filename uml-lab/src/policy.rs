@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn jitter_keeps_the_order_and_reorder_does_not() {
+    fn jitter_keeps_frames_in_order_and_the_reorder_policy_lets_some_overtake() {
         let arrivals = |policy| {
             let fates = fates(policy, 1000);
             let sent = fates.into_iter().flatten().zip(0..);
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_is_shown_in_words() {
+    fn a_wire_policy_displays_its_delay_loss_and_seed_as_text() {
         assert_eq!(Policy::new().to_string(), "sound");
         let policy = Policy::new().delay(20 * MS).loss(0.25).seed(3);
         assert_eq!(policy.to_string(), "delay 20ms, loss 25 %, seed 3");

@@ -976,7 +976,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_in_pieces_gives_the_same_messages() {
+    fn messages_are_reassembled_from_chunks_of_any_size() {
         let messages: Vec<ToLab> = (0..50)
             .map(|n| ToLab::Output {
                 id: n,
@@ -1002,7 +1002,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_out_of_bounds_is_refused() {
+    fn a_frame_with_an_oversized_length_field_is_refused() {
         let mut deframer = Deframer::default();
         deframer.push(&u32::MAX.to_le_bytes());
         assert_eq!(deframer.next::<ToLab>(), Err(Malformed));

@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn a_duplicate_is_delivered_twice() {
+    fn a_wire_with_full_duplication_delivers_a_frame_twice() {
         switch_for(|switch| {
             switch.set_policy(0, 1, Policy::new().duplicate(1.0));
             put(switch, 0, &frame(0xff, 1));

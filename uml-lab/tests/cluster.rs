@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use uml_lab::{ErrorKind, Lab, Node};
 
 #[test]
-fn two_nodes_keep_their_disks_over_a_loss_and_exchange_frames_on_wires() {
+fn two_nodes_exchange_network_traffic_and_keep_their_disks_across_a_crash() {
     let layers = tempfile::tempdir().unwrap();
     let (below, above) = (layers.path().join("below"), layers.path().join("above"));
     for (layer, text) in [(&below, "below"), (&above, "above")] {

@@ -349,7 +349,7 @@ fn victim_starts_a_lab_and_waits_to_be_killed() {
 /// If lab and keeper are killed at the same time, the kernels end with the keeper, and the next lab
 /// deletes the files.
 #[test]
-fn the_next_lab_cleans_up_when_even_the_keeper_is_killed() {
+fn the_next_lab_removes_the_files_of_a_lab_killed_together_with_its_cleanup_process() {
     let _turn = turn();
     let Some(place) = Place::new() else { return };
     let before = Traces::take(place.path());

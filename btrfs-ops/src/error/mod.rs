@@ -353,7 +353,7 @@ mod tests {
     use std::error::Error as _;
 
     #[test]
-    fn text_names_request_object_and_cause_once() {
+    fn an_error_message_names_the_operation_the_path_and_the_cause_once() {
         let plain = Error::os("open", "/srv/x", Errno::ENOENT);
         let text = "open /srv/x: No such file or directory (os error 2)";
         assert_eq!(plain.to_string(), text);

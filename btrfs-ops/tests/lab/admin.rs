@@ -21,7 +21,7 @@ fn administration_and_group_snapshot_tests_pass_on_a_node() {
         &["1G"],
         &[
             "admin::resize_grows_and_shrinks_the_file_system_and_refuses_impossible_sizes",
-            "admin::default_subvolume_scrub_and_balance_calls_work_or_report_why_not",
+            "admin::set_default_scrub_and_balance_succeed_and_report_a_missing_target_as_not_found",
             "admin::qgroups_are_created_assigned_and_limited_and_match_btrfs_progs",
             "admin::the_health_probe_reports_damaged_data_and_a_read_only_remount",
             "group::a_group_snapshot_creates_all_members_or_none_and_always_thaws",
@@ -101,7 +101,7 @@ fn resize_by_an_unprivileged_user_is_refused() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn default_subvolume_scrub_and_balance_calls_work_or_report_why_not() {
+fn set_default_scrub_and_balance_succeed_and_report_a_missing_target_as_not_found() {
     let store = Store::new("maintain", &[], "");
     let root = store.root();
     // The default subvolume, as btrfs-progs sees it.

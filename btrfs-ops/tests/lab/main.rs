@@ -46,7 +46,7 @@ fn subvolume_and_file_system_tests_pass_on_a_node() {
         &[
             "subvolumes_are_created_snapshotted_and_deleted_as_btrfs_progs_shows",
             "invalid_names_and_targets_are_refused_with_their_error_kind",
-            "listing_equals_btrfs_progs",
+            "nested_and_oddly_named_subvolumes_are_listed_as_by_btrfs_progs",
             "an_unprivileged_user_can_list_and_deletes_only_with_the_mount_option",
             "deleting_a_subvolume_mounted_in_any_namespace_is_refused_unless_forced",
             "the_deletion_test_passes_in_a_mount_namespace_without_proc",
@@ -463,7 +463,7 @@ fn assert_iterates_as_listed(fs: &Subvolume, scope: Scope) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn listing_equals_btrfs_progs() {
+fn nested_and_oddly_named_subvolumes_are_listed_as_by_btrfs_progs() {
     let mut store = Store::new("list", &[], "");
     let root = store.root();
     assert_eq!(list(&root, Scope::Below).unwrap().subvolumes, []);

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_difference_creates_parents_first_and_destroys_children_first() {
+    fn a_state_diff_lists_created_objects_parent_first_and_destroyed_ones_child_first() {
         let (empty, early, late) = (State::empty(), state(false), state(true));
         assert_eq!(difference(&early, &early), []);
         assert_eq!(difference(&empty, &empty), []);

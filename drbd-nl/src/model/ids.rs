@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_not_utf8_dereferences_to_no_valid_name() {
+    fn the_text_of_a_non_utf8_name_from_the_kernel_is_refused_as_a_resource_name() {
         assert_eq!(&*ResourceName::new("r0").unwrap(), "r0");
         assert!(ResourceName::new(&ResourceName::from_kernel(b"r\xff")).is_err());
     }

@@ -433,7 +433,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn events_and_differences_give_the_same_old_and_new_states() {
+    fn applying_events_yields_the_same_changes_as_comparing_the_old_and_new_state() {
         let mut model = state(false);
         let events = kinds("r0", true).map(|kind| event(Action::Change, kind));
         let changes: Vec<_> = events.into_iter().flat_map(|e| model.apply(e)).collect();

@@ -907,7 +907,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_attributes_and_values_survive() {
+    fn options_with_unknown_attributes_or_enum_values_round_trip_through_netlink() {
         let mut options = NetOptions::new()
             .shared_secret(Secret::new("x"))
             .protocol(Protocol::Other(9))

@@ -303,7 +303,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn values_survive_both_byte_orders(
+        fn attribute_values_round_trip_in_little_and_big_endian(
             values in proptest::collection::vec((1u16..=NLA_TYPE_MASK, value()), 0..20)
         ) {
             round_trip::<Little>(&values);
@@ -311,7 +311,7 @@ mod tests {
         }
 
         #[test]
-        fn random_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn parsing_random_bytes_as_attributes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             for attr in Attrs::<Little>::new(&bytes).chain(Attrs::new(&bytes)).flatten() {
                 let _ = (attr.u8(), attr.u32(), attr.i32(), attr.u64(), attr.bool(), attr.string());
                 for inner in attr.nest() {

@@ -47,7 +47,7 @@ fn an_unknown_outcome_names_its_call_and_resource() {
 }
 
 #[test]
-fn queries_name_their_call_and_object() {
+fn the_error_of_a_failed_query_names_the_operation_and_the_resource() {
     let pair = Pair::in_sync(Dialect::V9);
     let drbd = &pair.nodes[0];
     let (mut all, mut one) = (drbd.watch().unwrap(), drbd.watch_only([r0()]).unwrap());
@@ -134,7 +134,7 @@ fn a_change_that_fails_half_way_reports_that_it_may_have_taken_effect() {
 }
 
 #[test]
-fn debug_is_one_line_and_the_alternate_form_has_the_fields() {
+fn debug_output_of_an_error_is_one_line_and_pretty_printed_output_has_the_fields() {
     fn check(error: impl Debug + Display, kind: &str, field: &str) {
         let line = error.to_string().replace('\n', "\\n");
         assert_eq!(format!("{error:?}"), format!("{line} [{kind}]"));
@@ -189,7 +189,7 @@ fn debug_is_one_line_and_the_alternate_form_has_the_fields() {
 }
 
 #[test]
-fn a_clone_outlives_the_original_and_is_reopened_on_its_own() {
+fn a_cloned_handle_outlives_the_original_and_needs_its_own_reopen_after_a_module_reload() {
     let pair = Pair::in_sync(Dialect::V9);
     let mut drbd = Drbd::with_connector(pair.cluster.node("node1"))
         .unwrap()

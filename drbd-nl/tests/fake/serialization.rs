@@ -96,7 +96,7 @@ fn unusual_values_round_trip_and_invalid_ones_are_refused() {
 }
 
 #[test]
-fn the_placeholder_of_a_secret_does_not_become_the_secret() {
+fn a_shared_secret_serializes_as_a_placeholder_that_deserializes_as_unset() {
     let plain = NetOptions::new().ko_count(3u32);
     let written = to_value(plain.clone().shared_secret(Secret::new("hunter2"))).unwrap();
     assert_eq!(

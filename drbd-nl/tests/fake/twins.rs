@@ -389,7 +389,7 @@ fn a_filtered_stream_omits_events_of_other_resources(style: Style, pair: &Pair) 
 
 /// The waits for one resource have no async twin.
 #[test]
-fn a_wait_finds_a_resource_that_is_newer_than_the_watcher() {
+fn waiting_on_a_resource_created_after_the_watcher_finds_the_resource() {
     let waits = [
         Watcher::wait_connect,
         Watcher::wait_sync,

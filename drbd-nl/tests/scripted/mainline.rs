@@ -70,7 +70,7 @@ fn core_version_and_netlink_dialect_are_detected_separately() {
 }
 
 #[test]
-fn a_module_with_only_drbd2_is_unsupported_not_missing() {
+fn open_fails_as_unsupported_if_the_module_has_only_the_drbd2_netlink_family() {
     let open = |still_loading: bool| {
         Drbd::with_connector(Script {
             behaviour: Arc::new(move |request, asked| {
@@ -100,7 +100,7 @@ fn a_standalone_connection_left_by_a_disconnect_is_not_in_the_snapshot() {
 }
 
 #[test]
-fn a_connection_that_was_given_up_is_removed_before_connecting() {
+fn connect_first_removes_a_standalone_connection_that_still_has_addresses() {
     let connect = Operation::Connect {
         connection: ConnectionRef::only(r0()).addresses(AddressPair {
             local: "ipv4:10.0.0.1:7788".parse().unwrap(),

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 #[test]
-fn every_message_decodes() {
+fn every_recorded_kernel_message_decodes_without_unknown_parts() {
     for family in load::all() {
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         for run in &family.runs {

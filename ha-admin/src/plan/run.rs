@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_complete_rollback_is_reported_as_one() {
+    fn a_failed_plan_exits_as_rolled_back_only_if_every_step_was_undone() {
         for (script, ran, status) in [
             ("-a a b", "a b", ExitStatus::Done),
             ("a erase", "", ExitStatus::Refused),

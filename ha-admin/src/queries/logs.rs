@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn colours_and_blank_lines_are_dropped() {
+    fn console_logs_are_stripped_of_escape_sequences_and_blank_lines() {
         let console = b"[\x1b[0;32m  OK  \x1b[0m] Started\r\r\n\n\x1b[K\x1b[?25hlogin: \x1b[";
         assert_eq!(plain_lines(console), ["[  OK  ] Started", "login: "]);
     }

@@ -52,14 +52,14 @@ fn holds(cluster: Cluster, steps: &[Step]) -> Vec<World> {
 }
 
 #[test]
-fn foreign_helper_hand_back_or_weak_fencing_then_isolation_keeps_invariants() {
+fn isolating_an_active_node_whose_drbd_fencing_is_ineffective_causes_no_split_brain() {
     for premise in [ForeignHelper, HandedBack, WeakFencing] {
         holds(PAIR, &[(premise, 0, 10, None), (Isolated, 0, 30, None)]);
     }
 }
 
 #[test]
-fn disk_failure_after_an_unrecorded_resync_keeps_the_invariants() {
+fn disk_failure_after_a_resync_during_an_etcd_outage_loses_no_write() {
     let steps = [
         (LinkCut, 0, 10, Some(30)),
         (EtcdDown, 0, 29, Some(48)),
@@ -70,7 +70,7 @@ fn disk_failure_after_an_unrecorded_resync_keeps_the_invariants() {
 }
 
 #[test]
-fn pulled_cable_on_the_active_node_keeps_the_invariants() {
+fn losing_client_and_replication_links_of_the_active_node_at_once_causes_no_split_brain() {
     holds(PAIR, &[(CablePulled, 0, 10, None)]);
 }
 
@@ -94,7 +94,7 @@ fn service_recovers_if_the_standby_loses_power_before_its_promotion() {
 }
 
 #[test]
-fn a_peer_that_has_resynced_takes_over_from_an_unfit_owner() {
+fn a_resynced_peer_takes_over_from_an_owner_that_reboots_in_maintenance() {
     let steps = [
         (LinkCut, 0, 10, Some(32)),
         (Maintenance, 0, 30, None),
@@ -114,7 +114,7 @@ fn a_broken_drbd_conf_leaves_the_store_supervised() {
 }
 
 #[test]
-fn no_node_is_reset_for_a_store_that_cannot_stop() {
+fn hung_disks_isolation_or_unstoppable_containers_cause_no_watchdog_reset() {
     let cluster = Cluster { stores: 3, ..PAIR };
     let histories: [&[Step]; 5] = [
         &[(DiskHung, 1, 10, None)],
@@ -155,14 +155,14 @@ fn false_heartbeat_alarm_restarts_no_service() {
 }
 
 #[test]
-fn a_failed_disk_costs_only_a_switchover() {
+fn a_disk_failure_on_the_active_node_causes_one_move_with_under_half_a_lease_of_downtime() {
     for world in holds(PAIR, &[(DiskFailed, 0, 10, None)]) {
         assert!(world.counts.starts == 1 && world.counts.longest_outage < PAIR.lease / 2);
     }
 }
 
 #[test]
-fn a_failed_node_is_replaced_within_ten_seconds_and_switched_on_again() {
+fn the_standby_takes_over_within_ten_seconds_and_powers_the_failed_node_on_again() {
     for failure in [KernelHang, Isolated, PowerLoss] {
         for world in holds(Cluster::DEFAULT, &[(failure, 0, 20, None)]) {
             assert_eq!(
@@ -175,7 +175,7 @@ fn a_failed_node_is_replaced_within_ten_seconds_and_switched_on_again() {
 }
 
 #[test]
-fn a_node_without_a_fence_device_is_replaced_within_ten_seconds() {
+fn without_a_fence_device_the_standby_still_takes_over_within_ten_seconds() {
     let cluster = Cluster {
         fence_device: false,
         ..Cluster::DEFAULT
@@ -186,7 +186,7 @@ fn a_node_without_a_fence_device_is_replaced_within_ten_seconds() {
 }
 
 #[test]
-fn a_pause_a_switch_outage_or_a_reboot_without_the_witness_restarts_nothing() {
+fn a_short_pause_a_network_outage_or_losing_witness_and_standby_restarts_nothing() {
     let histories: [&[Step]; 5] = [
         // The replication link does not lead through the switch.
         &[
@@ -215,7 +215,7 @@ fn a_pause_a_switch_outage_or_a_reboot_without_the_witness_restarts_nothing() {
 }
 
 #[test]
-fn a_standby_that_leaves_without_the_witness_stops_no_service_without_a_client_lease() {
+fn with_client_leases_off_the_service_survives_a_standby_reboot_during_a_witness_outage() {
     let cluster = Cluster {
         etcd_on_nodes: true,
         ..PAIR
@@ -286,7 +286,7 @@ fn a_slow_etcd_does_not_put_off_a_takeover_for_ever() {
 }
 
 #[test]
-fn an_isolated_node_whose_jobs_hang_does_not_trust_a_foreign_handler() {
+fn isolating_a_handed_back_node_whose_agent_jobs_hang_causes_no_split_brain() {
     let steps = [
         (JobsHang, 0, 15, Some(60)),
         (HandedBack, 0, 16, Some(60)),
@@ -297,7 +297,7 @@ fn an_isolated_node_whose_jobs_hang_does_not_trust_a_foreign_handler() {
 }
 
 #[test]
-fn a_store_that_turns_read_only_on_a_node_without_its_disk_is_moved() {
+fn a_busy_store_that_turns_read_only_after_its_disk_hung_moves_to_the_peer() {
     let steps = [
         (DiskHung, 0, 10, None),
         (ShellInStore, 0, 20, None),

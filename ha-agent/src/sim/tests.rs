@@ -47,7 +47,7 @@ fn trace(seed: u64) {
 }
 
 #[test]
-fn random_histories_keep_the_invariants() {
+fn random_histories_of_faults_cause_no_lost_write_split_brain_or_other_violation() {
     if let Some(seed) = setting("SEED") {
         return trace(seed);
     }
@@ -125,7 +125,7 @@ fn each_limit_of_the_simulation_has_a_row_in_the_manual() {
 }
 
 #[test]
-fn a_seed_determines_its_history() {
+fn the_same_seed_replays_the_same_simulation_with_or_without_tracing() {
     for scenario in (0..20).map(Scenario::new) {
         let [one, other] = [false, true].map(|traced| play(&scenario, traced));
         assert_eq!(

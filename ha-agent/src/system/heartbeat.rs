@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn link_sends_goodbye_while_any_store_withholds_the_heartbeat() {
+    fn shared_link_sends_goodbye_instead_of_heartbeats_while_any_store_suspends_them() {
         let [local, peer] = [4, 5].map(|n| IpAddr::from([127, 77, 0, n]));
         let receiver = UdpSocket::bind((peer, 0)).unwrap();
         receiver

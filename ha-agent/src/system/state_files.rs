@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_files_of_0_2_are_rewritten_unchanged() {
+    fn agent_state_files_of_release_0_2_round_trip_byte_for_byte() {
         let stored =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/compat/0.2/stored/node1");
         let copy = tempfile::tempdir().unwrap();

@@ -121,7 +121,7 @@ fn two_nodes_never_serve_at_once_with_clocks_within_the_margin() {
 }
 
 #[test]
-fn client_leases_never_let_two_nodes_answer() {
+fn with_client_leases_two_nodes_never_serve_clients_at_once() {
     for (client_lease_node_mask, nodes) in [(0b11, "both"), (0b01, "the first active")] {
         let bounds = Bounds {
             max_faults: 1,
@@ -141,7 +141,7 @@ fn client_leases_never_let_two_nodes_answer() {
 
 #[test]
 #[ignore = "takes minutes; ./check --deep"]
-fn deep_client_leases_never_let_two_nodes_answer() {
+fn deep_with_client_leases_two_nodes_never_serve_clients_at_once() {
     let bounds = Bounds {
         max_faults: 2,
         allows_clean_shutdowns: true,
@@ -155,7 +155,7 @@ fn deep_client_leases_never_let_two_nodes_answer() {
 }
 
 #[test]
-fn a_broken_client_lease_lets_two_nodes_answer() {
+fn model_check_finds_a_violation_for_each_broken_client_lease_rule() {
     let bounds = Bounds {
         max_faults: 1,
         allows_clean_shutdowns: true,
@@ -222,7 +222,7 @@ fn deep_agent_of_0_2_1_beside_the_current_agent_is_safe_under_any_faults() {
 }
 
 #[test]
-fn false_alarms_lose_no_write() {
+fn false_heartbeat_alarms_lose_no_write() {
     let bounds = Bounds {
         allows_false_heartbeat_alarms: true,
         allows_agent_delays: true,
@@ -235,7 +235,7 @@ fn false_alarms_lose_no_write() {
 }
 
 #[test]
-fn false_alarms_never_make_two_nodes_answer() {
+fn false_heartbeat_alarms_never_let_two_nodes_serve_at_once() {
     let bounds = Bounds {
         allows_false_heartbeat_alarms: true,
         allows_agent_delays: true,

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_warning_begins_thirty_days_before_the_first_expiry() {
+    fn a_warning_begins_thirty_days_before_the_ca_or_client_certificate_expires() {
         let warning_on = |ca: &str, client: &str, day: &str| {
             let now = format!("{day}T00:00:00Z").parse().unwrap();
             warning(

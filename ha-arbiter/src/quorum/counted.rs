@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn standby_is_counted_only_once_in_sync_for_longer_than_loss_detection() {
+    fn standby_counts_as_a_voter_only_once_in_sync_for_longer_than_loss_detection() {
         let sure = |history: &[(Pair, u64)]| sure_of_after(Counted::default(), history).is_some();
         assert!(sure(&[
             (RESYNC_TARGET, 30),
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn node_that_served_or_is_ahead_of_its_peer_is_counted_without_waiting() {
+    fn node_that_served_or_is_ahead_of_its_peer_counts_as_a_voter_without_waiting() {
         let sure = |history: &[(Pair, u64)]| sure_of_after(Counted::default(), history).is_some();
         let serves = |seen| Pair {
             serves: true,
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn resync_source_of_a_primary_is_counted_only_after_the_full_wait() {
+    fn resync_source_of_a_primary_counts_as_a_voter_only_after_the_loss_detection_time() {
         let sure = |history: &[(Pair, u64)]| sure_of_after(Counted::default(), history).is_some();
         let source = Pair {
             behind: true,
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn wait_until_the_peer_is_counted_starts_at_the_end_of_its_resync() {
+    fn wait_until_the_peer_counts_as_a_voter_starts_at_the_end_of_its_resync() {
         let at = Duration::from_secs;
         let source = Pair {
             behind: true,
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn counted_state_survives_a_gap_in_observation_only_in_the_same_generation() {
+    fn voter_status_survives_a_gap_between_polls_only_in_the_same_data_generation() {
         let recalled = Counted::recalled;
         for seen in [IN_SYNC, DISCONNECTED] {
             assert_eq!(sure_of_after(recalled(7, true), &[(seen, 1)]), Some(7));

@@ -305,7 +305,7 @@ fn trusting_drbd_quorum_alone_lets_two_nodes_write() {
 }
 
 #[test]
-fn counted_standby_takes_over_from_a_lost_primary() {
+fn standby_that_counts_as_a_voter_takes_over_from_a_lost_primary() {
     let mut cluster = serving_cluster(false);
     cluster.apply_event(6);
     (0..3).for_each(|_| cluster.pass_one_second(&String::new));

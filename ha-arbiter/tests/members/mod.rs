@@ -67,7 +67,7 @@ fn open(options: EtcdOptions) -> Result<Etcd, Error> {
 }
 
 #[test]
-fn a_learner_is_skipped() {
+fn client_skips_an_endpoint_that_is_an_etcd_learner() {
     let mut server = Server::start(1, &[]);
     server.add_learner();
     let learner_first = via(server.endpoints().into_iter().rev());
@@ -78,7 +78,7 @@ fn a_learner_is_skipped() {
 }
 
 #[test]
-fn a_swap_that_a_member_rejects_goes_to_the_next() {
+fn transaction_rejected_by_a_learner_or_overloaded_member_is_sent_to_the_next_member() {
     let server = Server::start(1, &[]);
     for (status, code, message) in [
         (503, 14, "etcdserver: rpc not supported for learner"),

@@ -127,7 +127,7 @@ fn on_both(test: impl Fn(&Backend, &dyn Fn())) {
 }
 
 #[test]
-fn a_hundred_resources_need_two_requests_a_second() {
+fn renewing_a_hundred_resources_takes_only_two_etcd_requests_a_second() {
     on_both(|backend, _| {
         let mut node = Driver::new(backend, "node1", "m1", 100);
         node.calls = 0;
@@ -185,7 +185,7 @@ fn a_hundred_resources_need_two_requests_a_second() {
 }
 
 #[test]
-fn resource_that_leaves_the_shared_lease_leaves_the_others_held() {
+fn releasing_one_resource_of_a_shared_lease_keeps_the_others_held() {
     on_both(|backend, _| {
         let mut node = Driver::new(backend, "node1", "m1", 6);
         let mut peer = Driver::new(backend, "node2", "m2", 6);
@@ -215,7 +215,7 @@ fn resource_that_leaves_the_shared_lease_leaves_the_others_held() {
 }
 
 #[test]
-fn swaps_in_one_batch_succeed_or_fail_separately() {
+fn acquisitions_batched_into_one_request_succeed_or_fail_separately() {
     on_both(|backend, _| {
         let mut node = Driver::new(backend, "node1", "m1", 3);
         node.acquire("r1");

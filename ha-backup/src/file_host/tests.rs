@@ -144,7 +144,7 @@ fn corrupted_or_truncated_upload_fails_and_leaves_no_file_under_its_name() {
 }
 
 #[test]
-fn nothing_is_overwritten_or_written_through_a_link() {
+fn upload_over_an_existing_stream_or_through_a_symlink_is_refused() {
     let host = Host::with_tools(&[]);
     let path = format!("web/{OLD}{STREAM}");
     host.files.put_stream(&path, &stream(1)[..]).unwrap();

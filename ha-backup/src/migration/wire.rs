@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stream_ends_at_its_last_piece_and_a_truncated_one_is_an_error() {
+    fn chunked_stream_is_read_exactly_to_its_last_chunk_and_truncation_is_an_error() {
         let mut wire = Vec::new();
         write_pieces((&b"abc"[..]).chain(&b"de"[..]), &mut wire).unwrap();
         let length = wire.len();

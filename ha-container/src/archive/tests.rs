@@ -42,7 +42,7 @@ impl Scene {
 }
 
 #[test]
-fn every_format_keeps_holes_links_names_and_times() {
+fn unpacking_gnu_and_posix_tar_formats_keeps_holes_links_long_names_and_times() {
     for options in [
         "--format=gnu",
         "--format=oldgnu --gzip",
@@ -145,7 +145,7 @@ fn a_damaged_archive_is_an_error_and_never_a_panic() {
 }
 
 #[test]
-fn extended_attributes_count_against_the_space() {
+fn unpacking_reserves_disk_space_for_extended_attributes() {
     let scene = Scene::new(
         "cd tree; mkdir $(seq 20); tar --format=posix --pax-option=SCHILY.xattr.user.a:=$(printf %03000d 0) -cf ../a.tar *",
     );

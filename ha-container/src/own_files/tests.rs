@@ -103,7 +103,7 @@ fn forged(path: &str) -> OwnFile {
 }
 
 #[test]
-fn only_named_files_are_saved_and_no_planted_link_is_followed() {
+fn only_files_that_the_config_refers_to_are_saved_and_no_planted_symlink_is_followed() {
     let scene = Scene::new();
     let saved = scene.save(Reach::Host);
     assert_eq!(
@@ -166,7 +166,7 @@ fn a_copy_gets_only_the_files_that_its_configuration_names() {
 }
 
 #[test]
-fn a_rollback_keeps_changed_files_that_could_not_be_recovered() {
+fn a_rollback_skips_and_reports_files_that_it_cannot_safely_overwrite() {
     let scene = Scene::new();
     let mut files = scene.save(Reach::Home).files;
     files.extend(["../../host/out", "data/log", "unnamed"].map(forged));

@@ -255,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_error_is_not_repeated_by_its_source() {
+    fn a_wrapped_node_ops_error_keeps_its_errno_and_its_source_does_not_repeat_the_message() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let cause = node_ops::files::open(&dir.path().join("missing/file")).expect_err("no parent");
         let error = Error::host(ErrorKind::State, cause);

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn large_files_are_read_whole() {
+    fn json_files_below_and_above_8_kib_are_read_completely() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file.json");
         for length in [0, 1, (8 << 10) - 2, (8 << 10) - 1, 100_000] {
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_is_refused() {
+    fn state_file_with_a_newer_format_version_is_refused_with_a_hint() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file.json");
         for (text, wanted) in [

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rounding_carries_into_the_next_unit() {
+    fn sizes_and_durations_that_round_up_are_printed_in_the_next_unit() {
         for (size, text) in [
             (0, "0 B"),
             (1023, "1023 B"),

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_lack_of_space_releases_the_reserve() {
+    fn reserved_space_is_freed_for_a_retry_after_enospc_but_not_after_erofs() {
         let dir = tempfile::tempdir().unwrap();
         keep(dir.path()).unwrap();
         for (errno, succeeds) in [(libc::EROFS, false), (libc::ENOSPC, true)] {

@@ -52,7 +52,7 @@ fn broken_fence_command_yields_no_evidence_and_fails_the_device_check() {
 }
 
 #[test]
-fn a_running_bystander_is_not_powered_off() {
+fn checking_whether_a_node_is_off_never_runs_the_power_off_command() {
     let dir = tempfile::tempdir().unwrap();
     let flag = dir.path().join("off");
     for status in ["exit 0", "exit 1", "exit 2"] {
@@ -72,7 +72,7 @@ fn peer_is_proved_off_even_if_the_local_fence_device_is_unreachable() {
 }
 
 #[test]
-fn an_agent_gets_its_parameters_on_standard_input() {
+fn a_fence_agent_gets_its_parameters_and_secrets_on_standard_input() {
     let dir = tempfile::tempdir().unwrap();
     let at = dir.path().display();
     let resource = parse(&format!(

@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn evidence_ages_while_the_host_sleeps() {
+    fn fence_evidence_expires_after_120_seconds_of_time_since_boot() {
         let text = Attestation::new("the test: it is off").unwrap();
         let mut evidence = FenceEvidence::attested("node1", text);
         evidence.obtained_ms_since_boot = 5_000;
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn attestation_of_a_bare_yes_is_refused() {
+    fn power_off_attestation_that_says_only_yes_is_refused() {
         assert!(Attestation::new("yes").is_err());
         assert!(Attestation::new("Ann: power cords pulled").is_ok());
     }

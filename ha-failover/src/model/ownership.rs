@@ -206,7 +206,7 @@ mod tests {
     /// Two nodes claim, hand over, observe, lose their connection and take over, in any order: with
     /// each new owner the epoch in the store increases, and no ledger's epoch ever decreases.
     #[test]
-    fn epochs_only_grow() {
+    fn ownership_epochs_never_decrease_in_random_handovers_takeovers_and_reboots() {
         let mut seed: u64 = 0x9e37_79b9_7f4a_7c15;
         let mut random_below = |n: u64| {
             seed ^= seed << 13;

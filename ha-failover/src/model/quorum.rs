@@ -192,7 +192,7 @@ mod tests {
     use crate::model::facts::{Link, PeerFacts, Role};
 
     #[test]
-    fn grant_requires_a_primary_that_holds_a_majority_quorum() {
+    fn drbd_quorum_authorizes_a_takeover_only_on_a_primary_that_holds_a_majority() {
         let mut drbd = Drbd::bare();
         for (name, diskless) in [("node2", false), ("node3", true)] {
             let mut peer = PeerFacts::unknown();

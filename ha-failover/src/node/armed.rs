@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn armed_query_succeeds_only_while_a_handover_of_that_resource_listens() {
+    fn peer_confirms_readiness_only_while_a_handover_of_that_resource_is_waiting() {
         let at = free();
         let here: SocketAddr = "127.0.0.1:1".parse().unwrap();
         let paths = [(here, at)];

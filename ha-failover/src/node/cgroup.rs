@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_cgroup_of_liblxc_is_a_payload() {
+    fn cgroup_path_yields_its_outermost_lxc_payload_cgroup_or_none() {
         for (path, payload) in [
             ("lxc.payload.db/init.scope", Some("lxc.payload.db")),
             (

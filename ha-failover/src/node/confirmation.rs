@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_one_exchange_at_a_time_gets_the_escalation_lock() {
+    fn only_one_resync_confirmation_at_a_time_may_fall_back_to_ssh() {
         let dir = tempfile::tempdir().unwrap();
         let second = || one_at_a_time(dir.path(), || ());
         assert_eq!(one_at_a_time(dir.path(), second), Some(None));

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_directory_or_damaged_cache_is_read_again() {
+    fn directory_is_read_again_if_it_has_changed_or_the_cache_is_damaged() {
         let tmp = tempfile::tempdir().unwrap();
         let (kept, dir) = (tmp.path().join("run/quiet.json"), tmp.path().join("dir"));
         fs::create_dir(&dir).unwrap();

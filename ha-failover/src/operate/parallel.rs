@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrency_is_limited_to_the_width_even_after_a_panic() {
+    fn parallel_jobs_stay_within_the_concurrency_limit_even_if_some_panic() {
         assert_eq!(concurrency(3, None), 3);
     }
 

@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rerun_resumes_instead_of_reversing() {
+    fn rerun_of_an_interrupted_switchover_keeps_its_original_target_node() {
         use Role::{Primary, Secondary};
         for (node1, node2, goes_to) in [
             (

@@ -324,7 +324,7 @@ fn simulated_cluster_refuses_real_node_access_and_unknown_node_names() {
 }
 
 #[test]
-fn dry_runs_are_refused_like_operations_under_an_agent() {
+fn manual_operations_and_their_dry_runs_are_refused_while_the_agent_has_control() {
     let dir = tempfile::tempdir().unwrap();
     let mut placement = Placement::parse(EXAMPLE, "test").unwrap();
     placement.local.state_dir = dir.path().into();
@@ -414,7 +414,7 @@ fn refusals_of_every_move(sim: &Simulator) -> Vec<(&'static str, Vec<Code>)> {
 }
 
 #[test]
-fn pacemaker_and_a_failed_preflight_refuse_every_move() {
+fn every_move_is_refused_if_pacemaker_has_control_or_the_target_fails_preflight() {
     let mut managed = Conditions::default();
     managed.controllers.pacemaker = Some(crate::node::cib::Control {
         id: "r0-clone".into(),
@@ -439,7 +439,7 @@ fn pacemaker_and_a_failed_preflight_refuse_every_move() {
 }
 
 #[test]
-fn boot_does_not_bypass_a_record_in_etcd() {
+fn boot_does_not_start_a_store_that_has_an_etcd_record() {
     let sim = Simulator::example();
     let [node1, _] = nodes(&sim);
     run(&node1, "r0", &Request::Stop, &mut ignore)

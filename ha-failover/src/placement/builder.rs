@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn the_builder_refuses_what_the_file_refuses() {
+    fn builder_refuses_invalid_settings_with_the_reason_and_no_secret() {
         let looping = ContainerBuilder::new("db").after("db");
         for (resource, expected) in [
             (

@@ -115,7 +115,7 @@ type FactsChange = fn(&mut Facts);
 type StoreChange = fn(&mut StoreMount);
 
 #[test]
-fn restart_if_ended_starts_only_a_stopped_container() {
+fn conditional_restart_starts_a_stopped_container_and_leaves_a_running_one_alone() {
     let mut resource = resource();
     resource.containers[0].ready = Some(crate::placement::Ready::Exec(vec!["/probe".into()]));
     let name = resource.containers[0].name.clone();
@@ -556,7 +556,7 @@ fn a_standby_that_has_received_writes_takes_over_unless_it_is_outdated() {
 }
 
 #[test]
-fn a_connected_standby_is_degraded_until_it_has_evidence_for_a_takeover() {
+fn connected_standby_reports_data_may_be_stale_until_it_has_received_writes() {
     let mut facts = healthy("node2");
     drbd(&mut facts).fencing = Some("resource-and-stonith".into());
     facts.ledger.current = None;
@@ -732,7 +732,7 @@ fn rollback_of_a_rerun_keeps_the_state_from_before_the_interrupted_run() {
 }
 
 #[test]
-fn interrupted_takeover_is_settled_once_the_peer_is_connected() {
+fn interrupted_takeover_needs_no_rerun_once_the_peer_is_connected() {
     let mut facts = healthy("node2");
     let mut open = OpenOperation {
         id: "op".into(),
@@ -1016,7 +1016,7 @@ fn up_is_refused_on_a_damaged_primary_whether_or_not_it_is_already_connecting() 
 }
 
 #[test]
-fn down_never_takes_a_store_away_from_its_containers() {
+fn down_is_refused_on_the_active_node_and_allowed_on_the_standby() {
     assert_eq!(errors(&healthy("node1"), &Request::Down), [Code::Serving]);
     assert_eq!(errors(&healthy("node2"), &Request::Down), []);
 }
@@ -1052,7 +1052,7 @@ fn weak_fencing_policy_or_protocol_gives_a_weak_promise_warning() {
 }
 
 #[test]
-fn rerun_plans_only_the_remaining_steps_but_a_full_rollback() {
+fn rerun_plans_only_the_remaining_steps_and_its_rollback_also_undoes_the_first_run() {
     let mut facts = healthy("node1");
     facts.open = Some(OpenOperation {
         id: "op".into(),

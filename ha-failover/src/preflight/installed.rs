@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_fence_agent_names_the_packages_of_its_release() {
+    fn fence_agent_maps_to_the_packages_that_provide_it_in_each_debian_release() {
         for (program, debian, packages) in [
             (
                 "/usr/sbin/fence_ipmilan",

@@ -227,7 +227,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn store_files_are_inlined_and_secrets_left_out() {
+    fn config_sent_to_the_peer_inlines_files_on_the_store_and_omits_secrets() {
         let dir = tempfile::tempdir().unwrap();
         let (root, store) = (dir.path().display(), dir.path().join("store"));
         fs::create_dir(&store).unwrap();
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn dangling_links_are_followed_and_loops_end() {
+    fn dangling_symlink_into_the_store_counts_as_inside_and_a_symlink_loop_does_not() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().canonicalize().unwrap();
         for (link, target, inside) in [

@@ -48,7 +48,7 @@ fn assert_hidden(value: impl fmt::Debug) {
 }
 
 #[test]
-fn placements_compare_as_in_release_0_2_0() {
+fn placement_with_masked_secrets_keeps_the_digest_and_differences_of_release_0_2_0() {
     let r0 = resource(PLACEMENT);
     let old = serde_json::from_str::<Value>(RECORD).unwrap()["placement"].take();
     assert_eq!(r0.canonical_with_secrets(), old);
@@ -82,7 +82,7 @@ fn placement_differences_are_described_in_words_instead_of_json() {
 }
 
 #[test]
-fn no_typing_error_reveals_a_secret() {
+fn parse_error_for_a_typo_anywhere_in_the_placement_shows_no_secret() {
     for at in 0..PLACEMENT.len() {
         for typed in ["", "\"", "\n", "]", "="] {
             let text = format!("{}{typed}{}", &PLACEMENT[..at], &PLACEMENT[at + 1..]);
@@ -92,7 +92,7 @@ fn no_typing_error_reveals_a_secret() {
 }
 
 #[test]
-fn an_old_store_record_is_masked_and_rewritten() {
+fn secrets_in_an_old_owner_record_are_masked_when_read_and_removed_from_the_file() {
     let mount = tempfile::tempdir().unwrap();
     let dir = mount.path().join(STORE_DIR);
     node_ops::files::own_dir(&dir).unwrap();
@@ -118,7 +118,7 @@ const OLD_MESSAGES: [&str; 9] = [
 ];
 
 #[test]
-fn an_old_journal_is_masked_and_rewritten() {
+fn secrets_in_an_old_journal_are_masked_when_read_and_removed_at_the_next_append() {
     let dir = tempfile::tempdir().unwrap();
     let begin = json!({
         "op": "a", "mono_ms": 1, "wall": "w", "entry": "begin", "pid": 1,
@@ -189,7 +189,7 @@ fn secrets_in_the_status_from_a_0_2_0_peer_are_masked() {
 }
 
 #[test]
-fn a_password_file_is_read_as_editors_save_it() {
+fn password_file_may_have_a_bom_or_surrounding_whitespace_but_no_second_line() {
     let dir = tempfile::tempdir().unwrap();
     let read = |bytes: &[u8]| {
         let file = dir.path().join("password");
@@ -212,7 +212,7 @@ fn a_password_file_is_read_as_editors_save_it() {
 }
 
 #[test]
-fn echoed_secrets_are_removed() {
+fn secret_arguments_that_a_command_echoes_are_masked_in_its_output() {
     let redactor =
         Redactor::for_command(&["/x", "off", "--password=one\ttwo", "-pthree", "y -P 'four'"]);
     assert_eq!(

@@ -1438,7 +1438,7 @@ fn rollback_of_a_rerun_restores_the_state_from_before_the_crashed_run() {
 
 /// ^C before each step of each plan: the step ends, and the steps before it are undone; a rerun reaches the goal.
 #[test]
-fn an_interrupted_operation_is_undone() {
+fn ctrl_c_at_any_step_ends_the_operation_safely_and_a_rerun_completes_it() {
     for (node, request, before) in scenes() {
         for at in 1..20 {
             let case = format!("{} on {node}, interrupted in step {at}", request.name());

@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_is_overdue_by_its_distance_from_now() {
+    fn backup_job_is_overdue_if_its_last_success_is_too_old_or_far_in_the_future() {
         let (mount, recorder) = store();
         recorder.update_record(|r| r.first_run -= 2 * DAY).unwrap();
         assert_eq!(state(&mount), (false, true));
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timer_that_never_ran_becomes_overdue() {
+    fn backup_job_whose_timer_is_enabled_but_never_ran_becomes_overdue() {
         let timers = tempfile::tempdir().unwrap();
         let enabled = std::time::SystemTime::now() - Duration::from_secs(2 * DAY.unsigned_abs());
         for kind in ["snapshot", "send", "prune"] {
@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_below_a_bare_mount_point() {
+    fn backup_result_is_not_recorded_if_the_store_is_not_mounted() {
         let mount = tempfile::tempdir().unwrap();
         let recorder = Recorder::new(mount.path(), "r0", "send", Duration::ZERO);
         recorder.finished(&Outcome::Complete).unwrap();

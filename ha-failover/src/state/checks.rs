@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_explains_a_verify_result_only_if_it_covers_each_differing_block() {
+    fn known_damage_explains_verify_differences_only_if_it_covers_each_differing_block() {
         for (differences, damage, explains) in [
             ("a b free", "a b", true),
             ("a b", "a c", false),

@@ -280,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_verdict_of_damage_that_cannot_be_looked_up_counts_as_recorded() {
+    fn disk_counts_as_damaged_if_stat_of_the_damage_file_fails() {
         let dir = tempfile::tempdir().unwrap();
         let files = GuardFiles {
             state_dir: dir.path().to_owned(),

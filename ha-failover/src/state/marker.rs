@@ -291,7 +291,7 @@ mod tests {
 
     #[test]
     #[ignore = "runs where the host has slept"]
-    fn inner_print_time_since_boot() {
+    fn inner_child_process_of_the_suspend_test_prints_the_time_since_boot() {
         println!("clock {}", since_boot().unwrap());
     }
 
@@ -306,7 +306,7 @@ mod tests {
             .args(["--boottime", &SLEPT.to_string()])
             .arg(std::env::current_exe().unwrap())
             .args(["--exact", "--ignored", "--nocapture"])
-            .arg("state::marker::tests::inner_print_time_since_boot")
+            .arg("state::marker::tests::inner_child_process_of_the_suspend_test_prints_the_time_since_boot")
             .output()
             .unwrap();
         let text = String::from_utf8_lossy(&told.stdout);

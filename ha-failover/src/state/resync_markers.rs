@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_answer_does_not_confirm_the_next_resync() {
+    fn late_confirmation_of_one_resync_keeps_the_marker_of_the_next_resync() {
         let dir = tempfile::tempdir().unwrap();
         let list = || Marker::list(dir.path(), &drbd_object_names("r0", [1].into_iter()));
         Marker::create_for_resync_target(dir.path(), "minor-10").unwrap();

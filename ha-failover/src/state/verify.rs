@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn verify_finding_counts_for_a_peer_unless_it_names_another_peer() {
+    fn difference_found_by_verify_applies_to_the_named_peer_or_to_all_if_none_is_named() {
         let dir = tempfile::tempdir().unwrap();
         let [one, other] = ["10.0.254.1", "fd00::2"].map(|a| a.parse::<IpAddr>().unwrap());
         let may_differ_from = |address| may_have_found_difference(dir.path(), "r0", &[address]);

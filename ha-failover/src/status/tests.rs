@@ -613,7 +613,7 @@ fn uninitialized_resource_reports_not_set_up() {
 }
 
 #[test]
-fn handed_back_resource_reports_left_to_others_and_success() {
+fn handed_back_resource_has_the_state_left_to_others_and_exits_with_0() {
     let mut golden = Transcript::new("handed_back");
     let mut facts = serving_facts();
     facts.ledger.handed_back = true;
@@ -678,7 +678,7 @@ fn full_store_and_missing_agent_degrade_only_if_warnings_are_requested() {
 }
 
 #[test]
-fn the_largest_numbers_of_another_node_do_not_overflow() {
+fn sum_of_huge_out_of_sync_counts_saturates_instead_of_overflowing() {
     let mut facts = secondary();
     let drbd = facts.drbd.as_mut().unwrap();
     for number in [0, 1] {

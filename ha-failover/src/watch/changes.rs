@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_modification_is_reported_once_despite_a_missing_file() {
+    fn inotify_reports_a_modified_file_once_even_if_another_watched_file_is_missing() {
         let dir = tempfile::tempdir().unwrap();
         let files = ["missing", "present"].map(|name| dir.path().join(name));
         fs::write(&files[1], "frozen 0").unwrap();

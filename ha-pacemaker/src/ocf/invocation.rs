@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_are_parsed() {
+    fn ocf_environment_variables_yield_the_instance_name_and_expected_role() {
         let role = |name| parse(&[("OCF_RESKEY_CRM_meta_role", name)]).expected_role;
         assert_eq!(["Promoted", "Master"].map(role), [Some(Role::Primary); 2]);
         assert_eq!(

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_planted_link_is_not_followed() {
+    fn replacing_the_config_does_not_follow_a_symlink_at_the_temporary_name() {
         let dir = tempfile::tempdir().unwrap();
         let [config, other] = ["config", "other"].map(|name| dir.path().join(name));
         fs::write(&config, "old").unwrap();

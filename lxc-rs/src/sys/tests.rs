@@ -247,7 +247,7 @@ int lxc_log_init(void *log) {{ (void)log; return 0; }}
 }
 
 #[test]
-fn a_library_older_than_the_layout_is_refused() {
+fn a_liblxc_that_is_too_old_or_has_an_unreadable_version_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     for version in ["4.0.4", "3.2.1", "1.0.0", "", "unknown"] {
         let Some(file) = stub(dir.path(), version, 552) else {
@@ -318,7 +318,7 @@ fn no_struct_member_is_read_that_the_loaded_liblxc_lacks() {
 }
 
 #[test]
-fn versions_are_read_and_compared() {
+fn liblxc_versions_are_parsed_and_compared_numerically() {
     let version = |major, minor, micro| {
         Some(Version {
             major,

@@ -338,7 +338,7 @@ fn inner_ttys_carry_input_and_output_and_the_console_log_is_read() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_reboot_replaces_init_and_is_unknown_if_the_signal_is_ignored() {
+fn inner_reboot_replaces_init_or_has_an_unknown_outcome_if_init_ignores_the_signal() {
     let store = store("reboot");
     let m1 = configured(&store, "m1", &[("lxc.signal.reboot", "SIGTERM")]);
     assert_eq!(kind(m1.reboot(LONG)), ErrorKind::NotRunning);

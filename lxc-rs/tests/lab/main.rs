@@ -52,7 +52,7 @@ const INNER: &[&str] = &[
     "inner_start_stop_cycles_leak_no_descriptor_cgroup_memory_or_helper",
     "deadlines::inner_every_call_returns_by_its_deadline_while_the_monitor_hangs",
     "spellings::inner_a_container_reached_by_symlink_or_bind_mount_starts_only_once",
-    "inner_shutdown_is_unknown_if_init_ignores_the_halt_signal",
+    "inner_shutdown_has_an_unknown_outcome_if_init_ignores_the_halt_signal",
     "inner_the_store_can_be_unmounted_right_after_a_stop",
     "inner_a_configured_log_file_is_written_and_errors_keep_their_causes",
     "inner_an_unprivileged_user_cannot_open_or_start_roots_container",
@@ -70,12 +70,12 @@ const MORE: &[&str] = &[
     "snapshots::inner_a_clone_is_a_subvolume_with_its_own_host_name_and_mac",
     "snapshots::inner_rename_keeps_the_subvolume_and_moves_the_snapshots",
     "snapshots::inner_restore_with_the_dir_driver_needs_allow_copy",
-    "snapshots::inner_rootfs_options_are_refused_and_other_configs_and_lxc_init_work",
+    "snapshots::inner_rootfs_options_are_refused_another_config_file_loads_and_lxc_init_runs_a_command",
     "live::inner_cgroup_items_and_running_config_need_a_running_container",
     "live::inner_interfaces_are_listed_and_moved_into_and_out_of_a_container",
     "live::inner_devices_and_mounts_are_added_to_a_running_container",
     "live::inner_ttys_carry_input_and_output_and_the_console_log_is_read",
-    "live::inner_reboot_replaces_init_and_is_unknown_if_the_signal_is_ignored",
+    "live::inner_reboot_replaces_init_or_has_an_unknown_outcome_if_init_ignores_the_signal",
     "live::inner_a_foreground_start_reports_the_exit_status_of_init",
     "live::inner_attach_applies_namespace_user_environment_and_capability_options",
     "live::inner_checkpoint_and_restore_without_criu_fail_as_unsupported",
@@ -1000,7 +1000,7 @@ fn inner_start_stop_cycles_leak_no_descriptor_cgroup_memory_or_helper() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_shutdown_is_unknown_if_init_ignores_the_halt_signal() {
+fn inner_shutdown_has_an_unknown_outcome_if_init_ignores_the_halt_signal() {
     let store = store("ignored");
     let m1 = create(&store, "m1");
     // A shell as init that does not react to the halt signal.

@@ -575,7 +575,7 @@ fn inner_restore_with_the_dir_driver_needs_allow_copy() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_rootfs_options_are_refused_and_other_configs_and_lxc_init_work() {
+fn inner_rootfs_options_are_refused_another_config_file_loads_and_lxc_init_runs_a_command() {
     let store = store("others");
     let mut m1 = create(&store, "m1");
     // Options without an effect are refused.

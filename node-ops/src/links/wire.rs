@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_messages_are_refused() {
+    fn truncated_rtnetlink_messages_are_refused() {
         for bytes in [veth(), address_of_it(), refusal()] {
             for cut in 1..bytes.len() {
                 assert!(messages(&bytes[..cut], 9).is_err(), "accepted {cut} bytes");

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn later_attributes_override_earlier_ones() {
+    fn later_mount_options_override_earlier_conflicting_ones() {
         for (list, attributes) in [
             ("noatime,strictatime", MOUNT_ATTR_STRICTATIME),
             ("noatime,atime", 0),

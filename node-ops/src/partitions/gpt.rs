@@ -226,7 +226,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn a_table_grows_and_survives_an_interrupted_write() {
+    fn a_gpt_partition_grows_with_its_disk_and_the_table_survives_an_interrupted_write() {
         for sector in [512, 4096] {
             let file = tempfile::tempfile().unwrap();
             file.set_len(100 * MIB).unwrap();

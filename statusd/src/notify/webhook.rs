@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_is_percent_decoded() {
+    fn credentials_in_a_url_are_percent_decoded_for_basic_authentication() {
         let header = |url: &str| basic_authentication(&url.parse().unwrap());
         assert_eq!(
             header("http://u:p%40%2F@a.example").unwrap(),
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn redirects_stay_on_the_server() {
+    fn redirect_to_another_host_or_port_or_from_https_to_http_is_refused() {
         for (from, location, expected) in [
             ("http://a.example/x/y", "/z", Some("http://a.example/z")),
             ("http://a.example/x/y", "z", Some("http://a.example/x/z")),
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn retry_after_is_seconds_or_a_date() {
+    fn retry_after_header_is_parsed_as_seconds_or_as_an_http_date() {
         let seconds = |value| retry_after(value, Timestamp::UNIX_EPOCH).map(|d| d.as_secs());
         assert_eq!(seconds("7"), Some(7));
         assert_eq!(seconds("Thu, 01 Jan 1970 00:01:30 GMT"), Some(90));

@@ -99,7 +99,7 @@ impl Daemon {
 }
 
 #[test]
-fn alertmanager_fires_and_resolves() {
+fn alertmanager_gets_an_alert_for_each_fault_and_resolves_it_after_recovery() {
     let dir = tempfile::tempdir().unwrap();
     let (dir, server) = (dir.path(), servers::alertmanager(dir.path()));
     let firing = || {
@@ -128,7 +128,7 @@ fn alertmanager_fires_and_resolves() {
 }
 
 #[test]
-fn ntfy_needs_the_token_and_shows_text() {
+fn ntfy_refuses_a_wrong_token_and_with_the_right_one_shows_title_priority_and_text() {
     let dir = tempfile::tempdir().unwrap();
     let (dir, (server, token)) = (dir.path(), servers::ntfy(dir.path()));
     let config = example("ntfy", &server, dir);

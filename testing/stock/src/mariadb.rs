@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_complete_ok_is_a_commit() {
+    fn an_insert_counts_as_committed_only_after_a_complete_ok_packet() {
         let ok = b"\x07\0\0\x01\0\x01\0\x02\0\0\0";
         replying(ok).0.execute("insert").unwrap();
         for cut in 0..ok.len() {
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_result_is_an_error() {
+    fn a_result_set_truncated_at_any_byte_is_an_error() {
         let reply = b"\x01\0\0\x01\x01\x04\0\0\x02\x03def\x05\0\0\x03\xfe\0\0\x02\0\
             \x03\0\0\x04\x02ab\x03\0\0\x05\x02cd\x05\0\0\x06\xfe\0\0\x02\0";
         assert_eq!(replying(reply).0.column("select").unwrap(), [b"ab", b"cd"]);

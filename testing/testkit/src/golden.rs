@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn added_and_removed_lines_are_differences() {
+    fn golden_comparison_reports_the_first_added_or_removed_line() {
         assert_eq!(first_difference("a\n", "a\n"), None);
         assert_eq!(first_difference("a\n", "a\nb"), Some((2, "", "b")));
         assert_eq!(first_difference("a\nb", "a\n"), Some((2, "b", "")));
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_section_ends_at_the_next_end_marker() {
+    fn a_golden_section_ends_at_the_first_end_marker_after_its_start() {
         assert_eq!(section("] [ab] ]", "[", "]"), Some(3..5));
         assert_eq!(section("] [ab", "[", "]"), None);
     }

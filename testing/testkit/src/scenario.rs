@@ -92,7 +92,7 @@ mod tests {
     const ALL: &[Scenario<'_, Cell<bool>>] = scenarios![passes, leaves_damage, passes, passes];
 
     #[test]
-    fn only_a_failure_causes_another_boot() {
+    fn scenarios_share_one_cluster_and_boot_a_new_one_only_after_a_failure() {
         let boots = Cell::new(0);
         let boot = || {
             boots.set(boots.get() + 1);
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "leaves_damage")]
-    fn an_unknown_name_fails_and_lists_the_known_ones() {
+    fn selecting_an_unknown_scenario_panics_and_lists_the_known_ones() {
         select(ALL, "pass");
     }
 }

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_and_tuples_are_checked() {
+    fn validation_refuses_a_wrong_map_key_tuple_item_or_tuple_length() {
         let tuple = json!({"prefixItems": [{"type": "string"}], "minItems": 1, "maxItems": 1});
         let schema = json!({"patternProperties": {r"^\d+$": tuple}, "additionalProperties": false});
         assert_valid(&schema, &json!({"0": ["a"]}));

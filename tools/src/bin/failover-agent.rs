@@ -272,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_and_repeated_rows_are_omitted() {
+    fn status_text_omits_empty_rows_and_shows_a_reason_only_once() {
         let mut status = ResourceStatus::new("r0");
         status.set_active();
         status.served_by = Some("node1".into());

@@ -15,7 +15,7 @@ use crate::fixture::*;
 // Fault 53: one container, snapshot or stream file that cannot be read, or belongs to an interrupted run | created like
 //   that | it is reported; the others are saved, sent, pruned and restored
 #[test]
-fn backup_reports_omissions() {
+fn backup_restores_unusual_containers_completely_or_reports_what_it_omitted() {
     scenario::run(
         || boot_one_node("backup-omissions"),
         reset,
@@ -473,7 +473,7 @@ fn modified_snapshots(lab: &Lab) {
     // On the target, with old tools or plain ioctls: the received UUID stays.
     let changed = newest(TARGET);
     one.run_test_with(
-        "omissions::inner_modify_a_read_only_subvolume_and_keep_its_uuids",
+        "omissions::inner_helper_process_modifies_a_read_only_subvolume_and_keeps_its_uuids",
         |command| command.env("CHANGED", format!("{TARGET}/app/{changed}")),
     )
     .unwrap();
@@ -501,7 +501,7 @@ fn modified_snapshots(lab: &Lab) {
     same(&changed);
     // The same here, after it was sent.
     one.run_test_with(
-        "omissions::inner_modify_a_read_only_subvolume_and_keep_its_uuids",
+        "omissions::inner_helper_process_modifies_a_read_only_subvolume_and_keeps_its_uuids",
         |command| command.env("CHANGED", format!("{SNAPSHOTS}/app/{later}")),
     )
     .unwrap();
@@ -565,7 +565,7 @@ fn broken_chain(lab: &Lab) {
 /// Inside a node: a subvolume is made writable, changed, and made read-only again.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_modify_a_read_only_subvolume_and_keep_its_uuids() {
+fn inner_helper_process_modifies_a_read_only_subvolume_and_keeps_its_uuids() {
     let Ok(path) = std::env::var("CHANGED") else {
         return;
     };

@@ -43,7 +43,7 @@ fn the_manual_states_each_limit() {
 }
 
 #[test]
-fn a_huge_file_is_refused_by_name() {
+fn an_oversized_file_is_refused_with_its_path_and_the_size_limit() {
     for (file, command, limit) in [
         (PLACEMENT, "failover status", Limit::CONFIG),
         (JOURNAL, "failover history r0", Limit::LOG),
@@ -102,7 +102,7 @@ fn a_message_quotes_only_part_of_a_long_line() {
 }
 
 #[test]
-fn long_chains_exhaust_neither_stack_nor_time() {
+fn status_with_10000_containers_and_20000_operations_neither_crashes_nor_hangs() {
     let site = Site::new();
     site.write(PLACEMENT, site.placement(1) + &containers(10_000));
     site.write(JOURNAL, operations(20_000, "Ann"));
@@ -122,7 +122,7 @@ fn glob_pattern_with_many_stars_does_not_hang_doctor() {
 }
 
 #[test]
-fn a_loop_of_links_is_verified_once() {
+fn backup_verify_checks_each_file_once_despite_symlink_loops() {
     let script = "mkdir d; ln -s . d/a; ln -s . d/b; echo >d/x.stream; backup --json verify d";
     assert_eq!(
         Site::new().fails(script).matches(r#""ok":false"#).count(),
@@ -165,7 +165,7 @@ fn newline_in_a_reason_cannot_forge_an_output_line() {
 }
 
 #[test]
-fn a_relative_socket_is_below_the_current_directory() {
+fn watch_creates_a_socket_with_a_relative_path_below_the_current_directory() {
     let script = "mkdir run; failover watch --socket run/w &
                   until test -e run/w -o -e /run/w; do kill -0 $! || exit; sleep 0.1; done; test -e run/w";
     assert_eq!(Site::new().run(script).0, 0);

@@ -113,7 +113,7 @@ fn every_documented_key_and_value_has_a_test() {
 }
 
 #[test]
-fn examples_in_comments_count_as_documented() {
+fn coverage_check_counts_keys_and_values_in_comments_as_documented() {
     let text = "# With `mode = \"b\"` it is \"fast\".\n# [[a.b]]\n# key = \"x\"   # or \"y\"\n";
     let found = Vec::from_iter(documented("f", text));
     assert_eq!(

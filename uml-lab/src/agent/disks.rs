@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_chooses_the_same_cached_pages_each_time() {
+    fn the_same_seed_selects_the_same_cached_pages_for_a_power_cut() {
         let pages: Vec<bool> = (0..1000).map(|n| n % 7 != 0).collect();
         let cached = pages.iter().filter(|page| **page).count();
         let mut counts = Vec::new();

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_numbers_are_those_of_the_header() {
+    fn device_mapper_ioctl_numbers_and_offsets_have_the_values_of_the_kernel_header() {
         assert_eq!(DM_DEV_CREATE.number(), 0xc138_fd03);
         assert_eq!(DM_TABLE_LOAD.number(), 0xc138_fd09);
         assert_eq!(std::mem::offset_of!(Message, dev), 40);

@@ -18,7 +18,7 @@ const FILE: &str = "/etc/ha-failover/password";
 type Held = (&'static str, Option<(&'static str, u64)>);
 
 #[test]
-fn apply_overwrites_only_a_copy_of_an_earlier_version() {
+fn apply_overwrites_a_file_on_the_peer_only_if_it_is_an_unedited_earlier_version() {
     #[rustfmt::skip]
     let table: [(Held, Held, &str); 10] = [
         (("new", None), ("-", None), "new"),
@@ -184,7 +184,7 @@ fn an_existing_etcd_is_tested_before_the_agents_start() {
 }
 
 #[test]
-fn a_new_backup_target_keeps_the_other_options() {
+fn changing_the_backup_target_keeps_the_other_backup_options() {
     #[rustfmt::skip]
     let table = [
         ("\"--to /a --files --full-every week\"", Some(" --full-every week")),
@@ -204,7 +204,7 @@ fn a_new_backup_target_keeps_the_other_options() {
 }
 
 #[test]
-fn a_backup_target_is_literal_in_a_shell_and_a_settings_file() {
+fn a_malformed_backup_target_or_one_that_would_need_quoting_is_refused() {
     for good in ["/srv/backups", "nas:/volume1/backups/", "ann@[fd00::1]:/b"] {
         assert!(good.parse::<BackupTarget>().is_ok(), "{good}");
     }

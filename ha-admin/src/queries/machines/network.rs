@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_replication_address_goes_to_a_card_without_one() {
+    fn the_replication_address_is_proposed_for_an_interface_that_has_no_address() {
         let lines = replication_address(&MachineFacts::parse(STATIC), [10, 0, 254, 1].into());
         assert_eq!(lines.last().map(String::as_str), Some("ifup eno2"));
     }

@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_accepted_lease_leaves_time_to_stop() {
+    fn for_every_accepted_lease_the_watchdog_timeout_covers_the_stop_timeout() {
         let seconds = Duration::from_secs;
         let config = |lease, loss: Option<u64>| Config {
             notices_loss: loss.map(Duration::from_millis),

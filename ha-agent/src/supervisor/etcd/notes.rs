@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unreadable_note_is_ignored_but_an_unknown_disarm_mode_means_freeze() {
+    fn unreadable_etcd_note_is_ignored_but_an_unknown_disarm_mode_is_read_as_freeze() {
         let disarmed = Disarmed::new(Mode::Ignore, "Ann: by hand", "node1");
         let text = serde_json::to_string(&disarmed).unwrap();
         let read = |name: &str, text: &str| Notes::from_texts([(name, text)].into_iter());

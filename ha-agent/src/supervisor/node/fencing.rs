@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn fence_confirmation_covers_only_stores_whose_record_was_read_before() {
+    fn power_off_confirmation_covers_only_stores_whose_etcd_record_was_read_before_it() {
         let fencing = fencing_with_confirmation();
         let served = ["r1", "r2", "r3"].map(|store| fencing.is_confirmed_off(NOW, "node1", store));
         assert_eq!(served, [true, false, false]);
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn fence_device_test_that_reads_on_or_off_voids_the_confirmation() {
+    fn fence_device_test_discards_an_earlier_power_off_confirmation_whatever_it_reads() {
         for power in [Power::On, Power::Off] {
             let mut fencing = fencing_with_confirmation();
             fencing.power_job_ended(

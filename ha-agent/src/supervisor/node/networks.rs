@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_is_better_if_it_gains_a_network_and_loses_none() {
+    fn the_peer_is_preferred_only_if_it_has_all_working_client_networks_and_one_more() {
         let set = |names: &str| BTreeSet::from_iter(names.split_whitespace().map(str::to_owned));
         let networks = ["a", "b", "c"].map(|it| ClientNetwork::new(it, None));
         let here = NetworkStates {

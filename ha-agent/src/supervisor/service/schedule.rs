@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reading_begun_before_an_invalidation_is_rejected() {
+    fn state_reading_is_rejected_after_an_invalidation_but_not_after_a_mere_drbd_event() {
         let mut schedule = StoreStepSchedule::default();
         schedule.note_drbd_reading_began(false);
         schedule.invalidate_readings();

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn full_backlog_times_out() {
+    fn request_times_out_if_the_listen_backlog_of_the_agent_socket_is_full() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("agent.sock");
         let hangs = UnixListener::bind(&path).unwrap();

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_or_stale_marker_answers_not_fenced() {
+    fn fence_peer_answers_not_fenced_if_the_takeover_marker_is_missing_or_stale() {
         let dir = tempfile::tempdir().unwrap();
         // A marker that no process has locked is stale.
         std::fs::write(dir.path().join("stale"), "node1 was off").unwrap();

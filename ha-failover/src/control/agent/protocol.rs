@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn state_of_a_later_version_is_unknown() {
+    fn agent_state_from_a_newer_release_decodes_as_unknown() {
         let wire = json!({"resources": [{"state": "later", "new_field": 1}]});
         assert!(matches!(
             AgentResponse::decode(&wire).unwrap(),

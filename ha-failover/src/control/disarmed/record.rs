@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_record_wins() {
+    fn merging_disarm_records_keeps_the_newest() {
         let dir = tempfile::tempdir().unwrap();
         let state = dir.path().join("state");
         assert_eq!(Disarmed::read(&state).unwrap(), None);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn the_more_restrictive_mode_wins_a_tie() {
+    fn of_equally_new_disarm_records_the_more_restrictive_mode_wins() {
         let [armed, ignore, freeze] =
             [None, Some(Mode::Ignore), Some(Mode::Freeze)].map(|m| record(3, m));
         assert!(armed < ignore && ignore < freeze && freeze < record(4, None));

@@ -170,7 +170,7 @@ fn open_operation_ignores_the_records_of_other_operations() {
 }
 
 #[test]
-fn open_operation_counts_as_disconnected_until_any_operation_connects() {
+fn disconnect_by_an_unfinished_operation_is_remembered_until_any_operation_connects() {
     let act = |action: Action| Entry::Intent {
         n: 1,
         action,

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disabled_inactive_and_masked_units_are_named() {
+    fn disabled_inactive_or_masked_boot_units_are_reported_with_the_systemctl_remedy() {
         let dir = tempfile::tempdir().unwrap();
         let remedies = |starter| -> Vec<_> {
             let found = unit_findings(dir.path(), "node1", "r0", starter);

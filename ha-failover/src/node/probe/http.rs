@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn interim_responses_are_skipped() {
+    fn http_probe_skips_1xx_responses_and_returns_the_final_status() {
         let status = |text: &str| final_status(text.as_bytes()).ok();
         assert_eq!(status("HTTP/1.0 204\r\n"), Some(204));
         assert_eq!(

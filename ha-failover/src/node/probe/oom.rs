@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_recent_kill_in_the_container_counts() {
+    fn oom_kill_is_reported_only_if_it_is_recent_and_in_the_given_container() {
         let record = "6,812,90000000,-;oom-kill:constraint=CONSTRAINT_MEMCG,nodemask=(null),cpuset=/,mems_allowed=0,\
                       oom_memcg=/lxc.payload.db,task_memcg=/lxc.payload.db/system.slice,task=mysqld,pid=7,uid=0\n";
         let found = |container, since| victim(record, container, Duration::from_secs(since));

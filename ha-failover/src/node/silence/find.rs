@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn monitors_of_other_stores_do_not_match() {
+    fn lxc_monitor_belongs_to_a_store_only_if_its_lxcpath_is_on_that_store() {
         for (title, ours) in [
             ("[lxc monitor] /srv/store1/my containers db\0\0", true),
             ("[lxc monitor] /srv/store1 db", true),

@@ -229,7 +229,7 @@ mod tests {
     use crate::state::ledger::Backing;
 
     #[test]
-    fn a_prepared_standby_is_shut_down_although_the_kernel_calls_another_helper() {
+    fn with_a_foreign_usermode_helper_shutdown_skips_a_standby_only_if_never_prepared() {
         let mut facts = Facts {
             drbd: Some(Drbd::bare()),
             ..Facts::default()

@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn apparmor_profiles_matter_only_with_apparmor() {
+    fn missing_apparmor_profile_is_reported_only_if_apparmor_is_enabled() {
         let on = ("sys/module/apparmor/parameters/enabled", "Y\n");
         let loaded = ("sys/kernel/security/apparmor/profiles", "web (enforce)\n");
         for (profile, found) in [
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn adjacent_id_ranges_add_up() {
+    fn adjacent_subordinate_id_ranges_of_root_together_cover_an_id_map() {
         let table = "0:200:100\nroot:100:100\nann:300:100\nroot:x:1\nroot:9:18446744073709551615";
         assert!(delegated(table, 100..300));
         assert!(!delegated(table, 100..301) && !delegated(table, 99..101));

@@ -339,7 +339,7 @@ fn lines_without_secrets_are_not_masked() {
 }
 
 #[test]
-fn no_secret_survives_and_lines_keep_their_numbers() {
+fn masking_a_file_removes_every_secret_and_keeps_the_number_of_lines() {
     for (sample, secret) in SAMPLES.iter().flat_map(|s| SECRETS.map(|x| (s, x))) {
         for path in sample.paths.iter().chain(&["/opt/unknown"]) {
             for text in with_line_ends(&sample.private.replace(SLOT, secret)) {
@@ -352,7 +352,7 @@ fn no_secret_survives_and_lines_keep_their_numbers() {
 }
 
 #[test]
-fn a_comment_after_any_word_is_masked() {
+fn a_secret_in_a_comment_is_masked_wherever_the_comment_starts() {
     for sample in SAMPLES {
         for (at, _) in sample.harmless.match_indices([' ', '\n']) {
             let (before, after) = sample.harmless.split_at(at);
@@ -397,7 +397,7 @@ fn values_masked_in_files_are_also_masked_in_logs() {
 }
 
 #[test]
-fn log_masking_keeps_prose_and_values_that_the_files_show() {
+fn log_masking_hides_secrets_but_keeps_ordinary_words_host_names_and_addresses() {
     let config = "# The container waits for DRBD; its password is swordfish\n\
         lxc.uts.name = web01\nlxc.environment = DEBUG=true\nlxc.environment = PIN=4711\n\
         lxc.environment = A=p@s\"s\nlxc.hook.start = /bin/x web01 10.0.0.1 -pletmein\n";

@@ -29,7 +29,7 @@ mod tests {
     ];
 
     #[test]
-    fn a_scenario_runs_every_example() {
+    fn every_doc_example_is_named_in_a_scenario_file() {
         let words = || {
             SCENARIOS
                 .iter()

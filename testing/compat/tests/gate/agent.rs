@@ -82,7 +82,7 @@ fn missing_fields(what: &str, released: &Value, current: &Value) -> Vec<String> 
 /// Takes the place of the agent's socket, and logs the calls that it relays.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_relay_and_log_calls_to_the_agent_socket() {
+fn inner_helper_process_relays_and_logs_calls_to_the_agent_socket() {
     require_node();
     let moved = "/run/ha-failover/tapped.sock";
     fs::rename(SOCKET, moved).unwrap();
@@ -103,7 +103,7 @@ fn inner_relay_and_log_calls_to_the_agent_socket() {
 pub(crate) fn start_tap(cluster: &Cluster) {
     cluster.start_helper(
         "node2",
-        "agent::inner_relay_and_log_calls_to_the_agent_socket",
+        "agent::inner_helper_process_relays_and_logs_calls_to_the_agent_socket",
         LOG,
     );
 }
@@ -259,7 +259,7 @@ pub(crate) fn key_breaks(version: &str, written: &[Key]) -> Vec<String> {
 }
 
 #[test]
-fn released_calls_are_understood() {
+fn agent_calls_recorded_from_earlier_releases_are_still_understood() {
     for version in releases_since_0_2_1() {
         let calls = Call::released(version);
         assert!(calls.len() >= 7);

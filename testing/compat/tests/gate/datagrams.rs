@@ -25,7 +25,7 @@ const KINDS: usize = 7;
 /// Logs what the node receives, each datagram once.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_log_received_datagrams() {
+fn inner_helper_process_logs_received_udp_datagrams() {
     require_node();
     let (family, protocol) = (AddressFamily::Inet, SockProtocol::Udp);
     let raw = socket(family, SockType::Raw, SockFlag::empty(), protocol).unwrap();
@@ -46,7 +46,11 @@ fn inner_log_received_datagrams() {
 
 pub(crate) fn start_capture(cluster: &Cluster) {
     for node in BOTH {
-        cluster.start_helper(node, "datagrams::inner_log_received_datagrams", LOG);
+        cluster.start_helper(
+            node,
+            "datagrams::inner_helper_process_logs_received_udp_datagrams",
+            LOG,
+        );
     }
 }
 

@@ -150,7 +150,7 @@ fn record_agents(cluster: &Cluster, dir: &Path) {
     cluster.eventually("node1", "test -S /run/watch.sock");
     cluster
         .node("node1")
-        .run_test("freeze::inner_save_a_snapshot_from_the_watch_socket")
+        .run_test("freeze::inner_helper_process_saves_a_snapshot_from_the_watch_socket")
         .unwrap();
     let recording = cluster.sh("node1", "kill $(cat /run/watch.pid); cat /run/watch.json");
     save(&dir.join("watch.json"), recording.as_bytes());
@@ -214,7 +214,7 @@ fn record_protocols(build: &Build, version: &str, dir: &Path) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_save_a_snapshot_from_the_watch_socket() {
+fn inner_helper_process_saves_a_snapshot_from_the_watch_socket() {
     use std::io::{BufRead, BufReader};
     let socket = std::os::unix::net::UnixStream::connect("/run/watch.sock").unwrap();
     // The first lines lack what is gathered in the background.

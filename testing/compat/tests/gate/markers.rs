@@ -34,7 +34,7 @@ pub(crate) fn record_faults(build: &Build, version: &str, dir: &Path) {
     let cluster = freeze::resume(build, version);
     cluster
         .node("node2")
-        .run_test("markers::inner_force_detach_the_disk")
+        .run_test("markers::inner_helper_process_force_detaches_the_disk")
         .unwrap();
     keep(&cluster, "node2", "disk-failed", dir);
     cluster.run("node2", "failover up r0");
@@ -47,7 +47,7 @@ pub(crate) fn record_faults(build: &Build, version: &str, dir: &Path) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_force_detach_the_disk() {
+fn inner_helper_process_force_detaches_the_disk() {
     require_node();
     let cluster = ha_failover::Cluster::load(PLACEMENT_FILE).unwrap();
     let node = cluster.node("r0").unwrap();

@@ -142,7 +142,7 @@ pub(crate) fn answers(build: &Build) -> Option<BTreeSet<String>> {
 }
 
 #[test]
-fn the_cluster_of_0_1_boots_and_commands_answer_as_released() {
+fn commands_on_a_cluster_saved_by_0_1_give_the_same_answers_as_earlier_releases() {
     let Some(current) = answers(&Build::current()) else {
         return;
     };
@@ -198,13 +198,13 @@ fn agents_resume_from_the_state_of_0_2() {
 
 /// Those since 0.2.1, except for the last one, which has its own test so that both can run in parallel.
 #[test]
-fn later_releases_reopen_and_their_messages_are_understood() {
+fn clusters_saved_by_releases_since_0_2_1_resume_and_their_messages_are_understood() {
     let earlier = releases_since_0_2_1().filter(|&version| Some(version) != releases().last());
     earlier.for_each(check_release);
 }
 
 #[test]
-fn the_last_release_reopens_and_its_messages_are_understood() {
+fn cluster_saved_by_the_last_release_resumes_and_its_messages_are_understood() {
     check_release(releases().last().unwrap());
 }
 

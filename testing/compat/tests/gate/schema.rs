@@ -152,7 +152,7 @@ fn breaks(name: &str, released: &Value, current: &Value) -> Vec<String> {
 }
 
 #[test]
-fn released_json_fields_remain() {
+fn json_schemas_keep_every_field_and_type_of_earlier_releases() {
     for version in releases_since_0_2() {
         let mut all = Vec::new();
         for file in frozen(version)
@@ -174,7 +174,7 @@ fn released_json_fields_remain() {
 }
 
 #[test]
-fn detects_a_changed_field() {
+fn gate_detects_a_removed_optional_or_retyped_json_field() {
     let released = read_json(frozen("0.2/schema/failover.json"));
     assert_no_breaks("0.2", &breaks("", &released, &released));
     for (pointer, replacement, expected) in [

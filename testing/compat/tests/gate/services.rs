@@ -81,7 +81,7 @@ done
 /// Accepts each notification, and logs its headers.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_accept_notifications_and_log_their_headers() {
+fn inner_helper_process_accepts_notifications_and_logs_their_headers() {
     require_node();
     let listener = TcpListener::bind(RECEIVER).unwrap();
     let mut log = File::create(NOTIFICATIONS).unwrap();
@@ -104,7 +104,7 @@ pub(crate) fn start_receivers(cluster: &Cluster) {
     testkit::side_by_side(testkit::BOTH, |node| {
         cluster.start_helper(
             node,
-            "services::inner_accept_notifications_and_log_their_headers",
+            "services::inner_helper_process_accepts_notifications_and_logs_their_headers",
             NOTIFICATIONS,
         )
     });

@@ -275,7 +275,7 @@ mod tests {
                         codes b a\n  field /x \"y\"\ncut node1 node2\n";
 
     #[test]
-    fn a_file_becomes_steps_however_it_was_saved() {
+    fn a_script_parses_to_the_same_steps_with_bom_crlf_tabs_or_trailing_spaces() {
         let script: Script = FILE.parse().unwrap();
         assert_eq!(script.shapes, [Shape::Manual, Shape::Etcd]);
         assert_eq!(script.spare_disks, ["16M"]);
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_reported_with_its_line() {
+    fn a_mistake_in_a_script_is_reported_with_its_line_number() {
         for (text, line, names) in [
             ("node1$ true", 1, "cluster manual"),
             ("cluster manuel", 1, "manuel"),

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn service_is_not_expected_if_the_baseline_owner_loses_its_client_link() {
+    fn service_is_not_expected_from_stock_ocf_agents_if_the_owner_loses_its_client_link() {
         let baseline = Engine::PacemakerUsual;
         let all = schedule(baseline, 1, 1000);
         let leaves_enough = |text: &str, engine, owner| {

@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comment_may_follow_any_line() {
+    fn trailing_comments_do_not_change_the_parsed_settings() {
         let all = |text: &str| {
             let settings = parse(text);
             assert_eq!(settings.ignored, [""; 0]);
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_split_as_systemd_does() {
+    fn quoted_values_are_split_into_words_as_by_systemd() {
         for (value, words) in [
             ("a  b", &["a", "b"][..]),
             (" \"a 'b c'\"# note", &["a", "b c"]),
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_overrides_a_drop_in() {
+    fn settings_file_takes_precedence_over_values_from_a_systemd_drop_in() {
         let mut settings = parse("STORE=/srv/r0\nCONTAINERS=");
         settings.add_missing(|_| Some("web".into()));
         let values = ["STORE", "CONTAINERS", "TARGET"].map(|key| settings.text(key).unwrap());

@@ -131,7 +131,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn json_keeps_the_form_of_0_2() {
+    fn controller_status_serializes_to_the_same_json_as_in_release_0_2() {
         let pacemaker = ControllerStatus::Pacemaker { failed: Vec::new() };
         assert_eq!(json!(pacemaker), json!({"pacemaker": {"failed": []}}));
         assert_eq!(

@@ -255,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_is_in_one_group() {
+    fn help_lists_every_visible_command_in_exactly_one_group() {
         let command = Cli::command();
         let mut listed: Vec<&str> = GROUPS.iter().flat_map(|g| g.3).map(|c| c.0).collect();
         listed.sort_unstable();

@@ -66,7 +66,7 @@ fn watch_document_of_every_state_matches_the_schema() {
 }
 
 #[test]
-fn reference_matches_the_schema() {
+fn field_tables_of_the_json_reference_page_match_the_schema() {
     let root = failover().to_value();
     let mut text = String::from("| command | fields |\n|---|---|\n");
     for document in root["anyOf"].as_array().unwrap() {

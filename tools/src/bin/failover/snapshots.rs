@@ -111,7 +111,7 @@ pub(crate) fn space(mut node: Node, output: &Output) -> Result<u8> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn names_sort_by_time() {
+    fn default_snapshot_name_is_a_fixed_width_utc_timestamp() {
         let name = super::name_of_now();
         assert_eq!(
             (name.len(), name.as_bytes()[8], name.as_bytes()[15]),

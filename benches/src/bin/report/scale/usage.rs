@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_profile_covers_new_and_exited_threads() {
+    fn a_cpu_profile_includes_threads_that_started_or_exited_between_the_samples() {
         let before = usage(50.0, &[("1", "main", 20.0), ("2", "worker", 10.0)]);
         let threads = [
             ("1", "main", 25.0),

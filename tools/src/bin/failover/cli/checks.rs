@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_needs_a_unit() {
+    fn a_nonzero_rate_without_a_unit_or_a_malformed_rate_is_refused() {
         assert_eq!(
             ["0", "2k", "50MiB/s"].map(rate),
             [Ok(0), Ok(2048), Ok(50 << 20)]

@@ -64,7 +64,7 @@ fn status_text_of_every_state_matches_the_golden_file() {
 }
 
 #[test]
-fn a_cause_is_listed_once() {
+fn a_resync_lost_disk_or_failed_check_is_listed_as_exactly_one_problem() {
     for (name, kind) in [
         ("resync", ProblemKind::Resync),
         ("standby-disk-lost", ProblemKind::Disk),
@@ -85,7 +85,7 @@ fn a_cause_is_listed_once() {
 }
 
 #[test]
-fn no_state_suggests_discarding_writes() {
+fn overview_never_suggests_declare_data_current_in_any_state() {
     for (name, snapshot) in states() {
         for store in snapshot.stores {
             assert!(
