@@ -196,7 +196,7 @@ fn inner_clearing_the_bitmap_makes_both_disks_up_to_date() {
 /// a while.
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_writes_as_primary_until_the_node_is_killed() {
+fn inner_helper_process_writes_as_primary_until_the_node_is_killed() {
     setup_ok(&["primary", if is_9() { "r0" } else { "0" }]);
     let device = fs::OpenOptions::new()
         .read(true)
@@ -351,7 +351,7 @@ fn a_killed_primary_attaches_after_its_log_was_applied() {
     for round in 1..=3u64 {
         let writer = uml_lab::Command::new(&exe)
             .arg("--exact")
-            .arg("inner_writes_as_primary_until_the_node_is_killed")
+            .arg("inner_helper_process_writes_as_primary_until_the_node_is_killed")
             .arg("--include-ignored")
             .arg("--nocapture")
             .env("SEED", round.to_string());

@@ -72,7 +72,7 @@ fn mount_and_holder_tests_pass_on_a_node() {
 }
 
 #[test]
-fn the_drbd_device_test_passes_on_a_node() {
+fn on_a_node_a_drbd_device_mounts_only_as_primary() {
     let Some(lab) = Lab::builder()
         .name("node-ops-drbd")
         .packages(["drbd-utils", "btrfs-progs"])

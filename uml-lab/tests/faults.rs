@@ -461,7 +461,7 @@ fn a_node_hangs_and_goes_on(lab: &Lab) {
     let program = std::env::current_exe().unwrap();
     let serve = [
         "--exact",
-        "inner_answers_every_tcp_connection",
+        "inner_helper_process_answers_every_tcp_connection",
         "--include-ignored",
         "--nocapture",
     ];
@@ -504,7 +504,7 @@ fn a_node_hangs_and_goes_on(lab: &Lab) {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_answers_every_tcp_connection() {
+fn inner_helper_process_answers_every_tcp_connection() {
     let listener = TcpListener::bind("10.0.0.2:7000").unwrap();
     for stream in listener.incoming() {
         stream.unwrap().write_all(b"here\n").unwrap();

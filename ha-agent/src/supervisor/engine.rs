@@ -131,7 +131,7 @@ pub(super) trait Engine {
                 service.name
             ));
         }
-        let mut objections = Vec::new();
+        let mut reasons_peers_cannot_take_over = Vec::new();
         for peer in service
             .peers
             .iter()
@@ -154,9 +154,12 @@ pub(super) trait Engine {
                 .or_else(stalled_writes_objection)
             {
                 None => return Ok(peer.clone()),
-                Some(why) => objections.push(format!("{peer}: {why}")),
+                Some(why) => reasons_peers_cannot_take_over.push(format!("{peer}: {why}")),
             }
         }
-        Err(format!("no peer can take over ({})", objections.join("; ")))
+        Err(format!(
+            "no peer can take over ({})",
+            reasons_peers_cannot_take_over.join("; ")
+        ))
     }
 }

@@ -36,8 +36,8 @@ use state::{SwitchoverStage, has_given_up_connecting};
 /// How often the ledger, mount and lock of a store are read while nothing happens to the store.
 const LOCAL_STATE_READ_INTERVAL: Duration = Duration::from_secs(10);
 
-/// If a hung state directory hides whether an operator's command has ended, the command counts as
-/// running until the read of the store's local state is overdue by this time.
+/// The agent learns from the state directory whether an operator's command is still running. If a
+/// periodic read of that directory is this late, the agent assumes that the command has ended.
 const ASSUME_COMMAND_ENDED_AFTER: Duration = Duration::from_secs(60);
 
 /// How long this node waits for a peer to take over a store that was stopped here by force, before

@@ -176,7 +176,7 @@ struct OutgoingNote {
     text: Option<Arc<str>>,
     lifetime: Lifetime,
     /// When a poll first saw this note. [`Lifetime::For`] limits the retries from this time on.
-    first_polled_at: Option<Duration>,
+    retries_began_at: Option<Duration>,
     /// The etcd lease that deletes this note when its time is over, if the note expires.
     lease: Option<LeaseId>,
     is_in_flight: bool,
@@ -503,7 +503,7 @@ impl<T> Session<T> {
     fn expire_overdue_work(&mut self) {
         let now = self.now;
         self.note_outbox.retain(|_, note| match note.lifetime {
-            Lifetime::For(length) => now < *note.first_polled_at.get_or_insert(now) + length,
+            Lifetime::For(length) => now < *note.retries_began_at.get_or_insert(now) + length,
             _ => true,
         });
         let overdue_call_ids = [
@@ -611,7 +611,7 @@ impl OutgoingNote {
                 Lifetime::Permanent
             },
             text,
-            first_polled_at: None,
+            retries_began_at: None,
             lease: None,
             is_in_flight: false,
         }

@@ -151,7 +151,7 @@ impl Affected {
         self.files.extend(other.files);
     }
 
-    pub(crate) fn is_unused(&self) -> bool {
+    pub(crate) fn are_all_blocks_unused(&self) -> bool {
         self.unused_bytes == self.bytes && self.files.is_empty()
     }
 
@@ -170,8 +170,8 @@ impl Affected {
 
     /// Whether a block that is in use may be in both sets.
     pub(crate) fn may_overlap(&self, other: &Self) -> bool {
-        !self.is_unused()
-            && !other.is_unused()
+        !self.are_all_blocks_unused()
+            && !other.are_all_blocks_unused()
             && (self.unknown_bytes + other.unknown_bytes > 0
                 || self.metadata_bytes.min(other.metadata_bytes) > 0
                 || !self.files.is_disjoint(&other.files))

@@ -237,9 +237,9 @@ impl GuardFiles {
         )
     }
 
-    /// Updates the files and links from the state `old_guards` to the state `new_guards`. It never
-    /// creates the file of a damage verdict: only the code that found the damage knows the reason
-    /// and blocks.
+    /// Stores the change from `old_guards` to `new_guards` in the records' files, and in the links
+    /// by which DRBD's helper finds them. The file that marks the replica as damaged is never
+    /// created here, because only the check that found the damage can name the damaged blocks.
     fn write_records(&self, old_guards: Guards, new_guards: Guards) -> io::Result<()> {
         match (old_guards.damage, new_guards.damage) {
             (DamageSuspicion::None, _) => {}

@@ -191,7 +191,7 @@ impl EtcdEngine {
         // must have been known to be safe when the mark appeared.
         let outdated_mark_is_trusted = self.phase != ServicePhase::Stopped
             && !self.may_lose_writes
-            && self.was_fence_setup_fresh_at(self.peers_marked_outdated_since.1);
+            && self.was_fence_setup_read_recently_at(self.peers_marked_outdated_since.1);
         #[cfg(test)]
         let outdated_mark_is_trusted = outdated_mark_is_trusted
             && !crate::sim::regression::Regression::DepartedPeerIsRival.is_active();

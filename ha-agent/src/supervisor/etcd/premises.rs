@@ -89,7 +89,7 @@ impl EtcdEngine {
 
     /// Whether the fence-peer handler's settings were read from the ledger and drbd.conf shortly
     /// before `time`, or since. They are read periodically, but not while the node's jobs hang.
-    pub(super) fn was_fence_setup_fresh_at(&self, time: Duration) -> bool {
+    pub(super) fn was_fence_setup_read_recently_at(&self, time: Duration) -> bool {
         time < self.fence_setup_read_at + FENCE_SETUP_READ_INTERVAL + 2 * MAX_READING_INTERVAL
     }
 }

@@ -17,8 +17,8 @@ use crate::host::{EventCounts, StateFile};
 pub(super) struct VoteTracker {
     detection_time: Duration,
     vote_state: Counted,
-    /// The data generation for which this node's vote is sure to count ([`Counted::sure_of`]), as
-    /// last passed on to be saved. The outer `None` means that this process has saved nothing yet.
+    /// The last value that this process has queued for its vote file, or `None` before the first.
+    /// The value is the data generation in which this node's vote is sure to count, if there is one.
     saved_generation: Option<Option<u64>>,
     /// The resource has exactly two replicas. With more, a numeric `quorum` setting keeps DRBD from
     /// continuing alone, so no vote is in doubt.

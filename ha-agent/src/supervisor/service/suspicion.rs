@@ -89,7 +89,7 @@ impl Service {
 
     /// Whether this node is active, and could not go on writing if a standby disconnected.
     pub(in crate::supervisor) fn needs_standby(&self, me: &str) -> bool {
-        let can_spare_standby = |drbd: &Drbd| {
+        let can_write_without_standby = |drbd: &Drbd| {
             if self.resource.by_quorum() {
                 self.has_spare_vote(drbd, me)
             } else {
@@ -98,7 +98,7 @@ impl Service {
         };
         self.is_primary
             && self.automatic_settings().heartbeat.is_some()
-            && !self.drbd.as_deref().is_some_and(can_spare_standby)
+            && !self.drbd.as_deref().is_some_and(can_write_without_standby)
     }
 
     fn has_spare_vote(&self, drbd: &Drbd, me: &str) -> bool {

@@ -165,14 +165,11 @@ impl<T> Session<T> {
                 == Some(&true);
             let result = match self.resources.get_mut(&pending.resource) {
                 Some(resource) if guard_held => answer_for_task(&pending.task, resource, header),
-                _ => {
-                    let object = format!("etcd, {}", pending.resource);
-                    Err(Error::new(
-                        ErrorKind::Lost,
-                        object,
-                        "the record has changed since it was read",
-                    ))
-                }
+                _ => Err(Error::new(
+                    ErrorKind::Lost,
+                    format!("etcd, {}", pending.resource),
+                    "the record has changed since it was read",
+                )),
             };
             self.events.push_back(pending.into_event(result));
         }

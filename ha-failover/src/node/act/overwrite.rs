@@ -19,7 +19,7 @@ impl Node {
         let left_it = |result: &CheckResult| {
             result.peers.contains(&self.name)
                 && !result.resynced.contains(&self.name)
-                && !result.differences.is_unused()
+                && !result.differences.are_all_blocks_unused()
                 && !result.damage.explains_differences(&result.differences)
         };
         let was_active = self

@@ -154,7 +154,7 @@ pub(crate) fn verify(run: &mut Run<'_>) -> Result<Option<CheckResult>> {
 /// Judges the active replica, and resyncs the peers from it if that loses nothing.
 fn settle(run: &mut Run<'_>, result: &mut CheckResult) -> Result<()> {
     let node = run.node;
-    if !result.differences.is_unused() {
+    if !result.differences.are_all_blocks_unused() {
         let Some(scrubbed) = scrub::scrub_from(run, 0, false)? else {
             return Ok(());
         };
@@ -177,7 +177,8 @@ fn settle(run: &mut Run<'_>, result: &mut CheckResult) -> Result<()> {
             result.resynced.insert(peer);
         }
     }
-    result.summary.clean = result.differences.is_unused() && result.resynced == result.peers;
+    result.summary.clean =
+        result.differences.are_all_blocks_unused() && result.resynced == result.peers;
     Ok(())
 }
 
