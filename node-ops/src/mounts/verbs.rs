@@ -6,6 +6,7 @@ use std::io::Read;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
@@ -22,6 +23,9 @@ use crate::{Outcome, holders, sys};
 
 const MOUNT: &str = "mount";
 const UNMOUNT: &str = "unmount";
+const DRBD_MAJOR: u32 = 147;
+/// How long a DRBD device that is already Primary may take to become writable.
+const DRBD_WRITABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How to mount. By default: the top level (`subvolid=5`), whatever the default
 /// subvolume is, writable, on an empty directory.
@@ -116,7 +120,8 @@ pub struct Mounted {
 /// The mount is created first, then checked (it is a Btrfs, and the kernel uses
 /// exactly this device), and then attached to `target`. It is a success if the
 /// same subvolume is already mounted there with the same access. Blocks as long
-/// as the kernel needs: it may read a lot and replay a log.
+/// as the kernel needs: it may read a lot and replay a log. Waits up to 10 s
+/// for a DRBD device that is Primary, but not writable yet.
 ///
 /// # Errors
 ///
@@ -182,7 +187,7 @@ pub fn mount_btrfs(device: &Path, target: &Path, options: &MountOptions) -> Resu
         return refuse(ErrorKind::AlreadyMounted, copy.to_string());
     }
 
-    let mount = make(device, options)?;
+    let mount = make_when_writable(device, number, options)?;
     let root = openat(
         &mount,
         ".",
@@ -257,6 +262,28 @@ fn same(
     let root = openat(place, ".", flags, Mode::empty()).ok()?;
     let fsid = sys::btrfs_fsid(root.as_fd()).map(Fsid::from_bytes).ok()?;
     devices_of(fsid).ok()?.contains(&device).then_some(fsid)
+}
+
+/// DRBD 8.4 announces the role Primary before it clears the device's read-only flag. A program
+/// that mounts on that event would otherwise sometimes fail with `EACCES`.
+fn make_when_writable(
+    device: &Path,
+    number: DeviceNumber,
+    options: &MountOptions,
+) -> Result<OwnedFd> {
+    let deadline = Instant::now() + DRBD_WRITABLE_TIMEOUT;
+    loop {
+        match make(device, options) {
+            Err(error)
+                if number.major == DRBD_MAJOR
+                    && error.raw_os_error() == Some(Errno::EACCES as i32)
+                    && Instant::now() < deadline =>
+            {
+                std::thread::sleep(Duration::from_millis(20));
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Creates a mount that is not attached yet.
