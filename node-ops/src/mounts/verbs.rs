@@ -238,8 +238,8 @@ pub fn mount_btrfs(device: &Path, target: &Path, options: &MountOptions) -> Resu
 ///
 /// As [`mount_btrfs`] for the device.
 pub fn open_top_level(device: &Path) -> Result<OwnedFd> {
-    check_device(MOUNT, device)?;
-    let mount = make(device, &MountOptions::new())?;
+    let number = check_device(MOUNT, device)?;
+    let mount = make_when_writable(device, number, &MountOptions::new())?;
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     openat(&mount, ".", flags, Mode::empty())
         .map_err(|errno| Error::os(MOUNT, device.display().to_string(), errno))
