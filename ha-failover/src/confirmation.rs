@@ -1,30 +1,73 @@
-//! Confirms that the source of a resync knows that it has ended.
+//! Obtains the peer's word that this node's replica is current. No node vouches for itself.
 //!
-//! The target of a resync turns UpToDate before the source learns of that. If the link fails in
-//! between, the source continues alone without suspending I/O, and nothing in the target's state
-//! shows it. So the target counts as possibly stale from the start of a resync until the peer has
-//! answered that it would suspend I/O on losing this node. A lost message causes a refused
-//! takeover, never a lost write.
+//! A standby needs three statements from the active node before it may take over:
 //!
-//! DRBD's handler program calls [`on_event`], and runs [`complete`] in a detached process when that
-//! asks for it.
+//! - The source of the last resync knows that it has ended. The target turns UpToDate first, and if
+//!   the link fails in between, the source continues alone without suspending I/O.
+//! - `fencing resource-and-stonith` is in effect on the peer. DRBD does not compare that setting.
+//! - The replica has not returned with an older Btrfs generation than it once had, as a restored
+//!   image does. Such a replica is copied in full.
+//!
+//! A lost message causes a refused takeover, never a lost write.
+//!
+//! No daemon is needed. DRBD's handlers and the commands that bring a resource up each start a
+//! detached copy of the helper, which asks and answers by UDP until both nodes are satisfied. If
+//! the peer does not answer, it is asked by ssh.
 
 use std::io;
 use std::net::IpAddr;
-use std::time::Duration;
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 
-use crate::base::runtime;
+use crate::base::{runtime, threads};
 use crate::control::cluster::Cluster;
+use crate::control::peer::protocol::{PeerRequest, PeerState};
 use crate::control::peer::{Session, Ssh};
-use crate::model::facts::{Disk, Drbd, Facts};
+use crate::model::facts::Drbd;
 use crate::node::Node;
-use crate::node::confirmation::{ASK_FOR, run_exchange, waits_for_peers};
+use crate::node::confirmation::{ASK_FOR, Testimony, is_promoting, is_running, run_exchange};
 use crate::node::nudge::any_pause_noted;
-use crate::placement::DEFAULT_PATH;
 use crate::placement::Resource;
-use crate::state::resync_markers::{Marker, UNCONFIRMED_RESYNC_DIR};
+use crate::state::resync_markers::{Marker, MarkerKind, UNCONFIRMED_RESYNC_DIR};
+
+/// How long a command waits to tell the peers that this node has left.
+const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long DRBD's handler waits for the detached helper to read the superblock.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A handler's request that the detached helper reads the superblock, before DRBD changes it.
+pub(crate) struct Look(Marker);
+
+impl Look {
+    /// Makes the request if `event` needs one. The caller must then start [`complete`].
+    pub(crate) fn request(event: &str, object: &str) -> io::Result<Option<Self>> {
+        let kind = match event {
+            "before-resync-target" => MarkerKind::LookBeforeResync,
+            // A promotion has looked itself, and must not be delayed.
+            "fence-peer" if !is_promoting(object) => MarkerKind::LookAfterLoss,
+            _ => return Ok(None),
+        };
+        let dir = runtime::resolve(UNCONFIRMED_RESYNC_DIR);
+        Marker::create(&dir, object, kind).map(|marker| Some(Look(marker)))
+    }
+
+    /// Waits for the helper, but only briefly, because a hung disk must not block DRBD's handler.
+    pub(crate) fn wait(&self) {
+        let limit = match self.0.kind {
+            // The service's writes are suspended meanwhile.
+            MarkerKind::LookAfterLoss => LOOK_TIMEOUT / 6,
+            _ => LOOK_TIMEOUT,
+        };
+        let begun = Instant::now();
+        while self.0.exists() && begun.elapsed() < limit {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        self.0.remove();
+    }
+}
 
 /// Records a handler event about `object`, a minor (`minor-0`) or a resource. Never calls into
 /// DRBD.
@@ -34,37 +77,33 @@ use crate::state::resync_markers::{Marker, UNCONFIRMED_RESYNC_DIR};
 /// # Errors
 ///
 /// When `/run` cannot be written. `before-resync-target` must then refuse the resync.
-pub fn on_event(event: &str, object: &str, peer: Option<IpAddr>) -> io::Result<bool> {
+pub(crate) fn on_event(event: &str, object: &str, peer: Option<IpAddr>) -> io::Result<bool> {
     let dir = &runtime::resolve(UNCONFIRMED_RESYNC_DIR);
     match event {
         // A leftover pause would stall this resync for good.
         "before-resync-target" => {
-            Marker::create_for_resync_target(dir, object).map(|()| any_pause_noted())
+            Marker::create(dir, object, MarkerKind::Target).map(|_| any_pause_noted())
         }
         "before-resync-source" => {
-            Marker::create_for_resync_source(dir, object, peer).map(|()| any_pause_noted())
+            Marker::create(dir, object, MarkerKind::Source(peer)).map(|_| true)
         }
-        "unfence-peer" => Marker::create_for_resync_source(dir, object, peer).map(|()| true),
         "after-resync-target" => Ok(true),
+        // DRBD 9 also calls this after a connect that needed no resync.
+        "unfence-peer" => Ok(!object.starts_with("minor-") && !is_running(object)),
         _ => Ok(false),
     }
 }
 
-/// Asks for, or gives, the confirmation of a resync of `object`. Blocks until that is done or no
-/// longer needed.
+/// Asks for and gives the confirmations about `object`. Blocks until that is done or no longer
+/// needed. `cluster` supplies the placement and the transport, if UDP brings no answer.
 ///
 /// # Errors
 ///
-/// When DRBD's state cannot be read. The resync then stays unconfirmed.
-pub fn complete(object: &str) -> drbd_nl::Result<()> {
-    complete_with(object, || Cluster::load(DEFAULT_PATH))
-}
-
-/// Like [`complete`], with the placement and the transport of `cluster`.
-pub(crate) fn complete_with(
+/// When DRBD's state cannot be read, or `/run` cannot be written.
+pub(crate) fn complete(
     object: &str,
     cluster: impl Fn() -> crate::Result<Cluster>,
-) -> drbd_nl::Result<()> {
+) -> crate::Result<()> {
     run_exchange(
         object,
         |resource| cluster().ok()?.node(resource).ok(),
@@ -73,9 +112,54 @@ pub(crate) fn complete_with(
 }
 
 impl Cluster {
-    /// Asks `peer` whether it would suspend I/O on losing this node.
-    pub(crate) fn ask_to_confirm(&self, resource: &Resource, peer: &str) -> Option<bool> {
-        waits_for(self.connect(resource, peer).ok()?, resource, self.name())
+    /// Asks `peer` what it can confirm to this node.
+    pub(crate) fn ask_to_confirm(&self, resource: &Resource, peer: &str) -> Option<Testimony> {
+        testimony_of(self.connect(resource, peer).ok()?, resource, self.name())
+    }
+
+    /// Tells the peers that were connected `before` this node took the resource down with which
+    /// generation it has left. DRBD calls no handler there when a node leaves in order.
+    pub(crate) fn report_departure(&self, node: &Node, before: &Drbd) {
+        let Some(generation) = node.generation_at_departure(before) else {
+            return;
+        };
+        let (sender, finished) = mpsc::channel::<()>();
+        for (peer, _) in before.copies().filter(|(_, peer)| peer.connected()) {
+            let (cluster, resource) = (self.clone(), node.resource().clone());
+            let (peer, sender) = (peer.to_owned(), sender.clone());
+            let request = PeerRequest::Departure {
+                resource: resource.name.clone(),
+                node: self.name().to_owned(),
+                generation,
+            };
+            // Errors are ignored: a node must be able to stop while ssh does not work.
+            let _ = threads::spawn("ha-departure", move || {
+                if let Ok(mut session) = cluster.connect(&resource, &peer)
+                    && session.has_confirmation
+                {
+                    let _ = session.query(&request, DEPARTURE_TIMEOUT);
+                }
+                drop(sender);
+            });
+        }
+        drop(sender);
+        let _ = finished.recv_timeout(DEPARTURE_TIMEOUT);
+    }
+
+    /// Asks the peers by ssh whether one of them, or `target`, waits to take `resource` over.
+    /// Returns the one that does.
+    pub(crate) fn waiting_peer(&self, resource: &Resource, target: Option<&str>) -> Option<String> {
+        let is_waiting = |peer: &&str| -> Option<bool> {
+            let mut session = self.connect(resource, peer).ok()?;
+            let PeerState { facts, working, .. } = state_of(&mut session, resource)?;
+            let step = facts.open?.last_step()?;
+            // Without the lock's holder, the step is that of a killed handover.
+            Some(working.is_some() && step.step == "await-peer-secondary" && step.outcome.is_none())
+        };
+        let mut peers = resource.others(self.name());
+        peers.retain(|peer| !self.is_simulated() && target.is_none_or(|target| target == *peer));
+        let waiting = peers.iter().find(|peer| is_waiting(peer) == Some(true));
+        waiting.map(|peer| (*peer).to_owned())
     }
 }
 
@@ -100,7 +184,7 @@ impl Node {
         shows: &mut dyn FnMut(&Drbd),
     ) -> crate::Result<()> {
         self.wait_until_confirmed(deadline, shows, &|resource, local, peer| {
-            waits_for(
+            testimony_of(
                 Session::open(&Ssh::to(resource, peer)).ok()?,
                 resource,
                 local,
@@ -109,14 +193,23 @@ impl Node {
     }
 }
 
-/// Whether the peer of `session` would suspend I/O on losing the node `local`.
-fn waits_for(mut session: Session, resource: &Resource, local: &str) -> Option<bool> {
+/// What the peer of `session` confirms to the node `local`.
+fn testimony_of(mut session: Session, resource: &Resource, local: &str) -> Option<Testimony> {
+    if !session.has_confirmation {
+        let there = state_of(&mut session, resource)?.facts.drbd?;
+        let sees_up_to_date = there.peers.get(local)?.is_up_to_date();
+        return Some(Testimony::of_state(&there, sees_up_to_date));
+    }
+    let request = PeerRequest::Confirm {
+        resource: resource.name.clone(),
+        node: local.to_owned(),
+    };
+    Testimony::deserialize(session.query(&request, ASK_FOR).ok()?.first()?).ok()
+}
+
+fn state_of(session: &mut Session, resource: &Resource) -> Option<PeerState> {
     let answers = session
         .statuses(Some(&resource.name), false, ASK_FOR)
         .ok()?;
-    let there = Facts::deserialize(answers.first()?.get("facts")?)
-        .ok()?
-        .drbd?;
-    let this_node = there.peers.get(local)?;
-    Some(this_node.connected() && this_node.all_disks(Disk::UpToDate) && waits_for_peers(&there))
+    PeerState::deserialize(answers.first()?).ok()
 }

@@ -24,7 +24,7 @@ pub use self::process::{CONFIRM, SCRUB, spawn};
 use crate::base::exit;
 use crate::base::finding::Code;
 use crate::base::runtime::resolve;
-use crate::confirmation;
+use crate::confirmation::{self, Look};
 use crate::control::agent::{FenceDecision, FencePeerHandler};
 use crate::control::cluster::Cluster;
 use crate::node::guards::{self, Veto};
@@ -119,16 +119,29 @@ impl Helper<'_> {
 impl Call<'_> {
     /// Records the event, runs the configured handlers, and returns the exit status for DRBD.
     ///
-    /// After a resync, `confirm` must start [`confirmation::complete`] without waiting for it.
+    /// `confirm` must start this program with [`CONFIRM`] and the object, without waiting for it.
     pub fn handle(
         &self,
         helper: Helper<'_>,
         log: &dyn Fn(&str),
-        confirm: impl FnOnce(&str) -> io::Result<()>,
+        confirm: impl Fn(&str) -> io::Result<()>,
     ) -> u8 {
         let [event, object, resource] =
             [self.event, self.object, self.resource].map(OsStr::to_string_lossy);
         let damaged = resolve(damage::DIR);
+        let request_look = || -> io::Result<Option<Look>> {
+            let look = Look::request(&event, &resource)?;
+            look.map(|look| confirm(&resource).map(|()| look))
+                .transpose()
+        };
+        let look = request_look().unwrap_or_else(|e| {
+            log(&format!("{event} {object}: no generation is recorded: {e}"));
+            None
+        });
+        // The look may find that the resync must be refused.
+        if let Some(look) = look.as_ref().filter(|_| event != "fence-peer") {
+            look.wait();
+        }
         let veto = is_file_name(self.resource)
             .then(|| guards::on_event(&event, &resource, self.peer, log))
             .flatten();
@@ -150,6 +163,9 @@ impl Call<'_> {
                 decision = FenceDecision::Outdated(
                     "its resync was refused after the handshake had outdated it".into(),
                 );
+            }
+            if let Some(look) = look.filter(|_| !matches!(decision, FenceDecision::NotFenced(_))) {
+                look.wait();
             }
             (decision.exit_status(), format!(" ({})", decision.reason()))
         } else {

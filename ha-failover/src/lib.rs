@@ -66,8 +66,7 @@ macro_rules! runtime_path {
 
 mod base;
 mod compat;
-#[doc(hidden)]
-pub mod confirmation;
+mod confirmation;
 mod control;
 #[doc(hidden)]
 pub mod drbd_helper;

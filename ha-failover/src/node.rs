@@ -62,6 +62,7 @@ use crate::model::facts::Facts;
 use crate::model::request::Armed;
 use crate::node::timed_call::{Limit, TimedCall, Waits};
 use crate::placement::{Local, Placement, Resource};
+use crate::secret::Channel;
 use crate::state::ledger::StateDir;
 use crate::state::lock::{Lock, Working};
 use crate::state::marker;
@@ -357,11 +358,46 @@ impl Node {
     pub fn peer_armed(&self, node: Option<&str>) -> (Armed, Option<String>) {
         let mut paths = self.paths();
         paths.retain(|p| node.is_none_or(|node| p.node == node));
-        let ends: Vec<_> = paths.iter().map(|p| (p.ours, p.theirs)).collect();
-        match armed::ask(&ends, &self.resource.name) {
+        let channels = self.armed_channels(&paths);
+        let ends = paths.iter().map(|p| {
+            let channel = channels.get(&p.theirs.ip())?.as_ref()?;
+            Some((p.ours, p.theirs, channel))
+        });
+        let Some(ends) = ends.collect::<Option<Vec<_>>>() else {
+            let why = "drbd.conf has no `shared-secret`, so only ssh can tell";
+            return (Armed::No(why.into()), None);
+        };
+        match armed::ask(&ends) {
             Ok(at) => (Armed::Yes, paths.get(at).map(|p| p.node.clone())),
             Err(why) => (Armed::No(why), None),
         }
+    }
+
+    /// The channel for the question whether a peer waits, by the address of each of `paths`.
+    fn armed_channels(&self, paths: &[conf::Ends]) -> armed::Peers {
+        let subject = format!("armed {}", self.resource.name);
+        let state = self.state_of_drbd().ok();
+        let resource = state
+            .as_ref()
+            .and_then(|it| it.resource(&self.resource.name));
+        let connections: Vec<_> = resource.iter().flat_map(|it| &it.connections).collect();
+        let peers = drbd::at_the_end(&self.conf.others, &connections);
+        let channel = |path: &conf::Ends| {
+            let (_, connection) = peers.iter().find(|(other, _)| other.name == path.node)?;
+            let secret = drbd::shared_secret((*connection)?);
+            Channel::new(secret, &subject, path.ours.ip(), path.theirs.ip())
+        };
+        paths
+            .iter()
+            .map(|it| (it.theirs.ip(), channel(it)))
+            .collect()
+    }
+
+    /// The `shared-secret` that drbd.conf has for the connection to `peer`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shared_secret(&self, peer: &str) -> Option<crate::secret::Secret> {
+        self.conf.secrets.get(peer).cloned()
     }
 
     /// The other nodes with a replica that are not connected now, according to the kernel.

@@ -5,6 +5,7 @@
 //! [`Redactor`] removes both from the output of the program that received them.
 //! [`Withheld`] does the same for logs and the values that were masked in configuration files.
 
+mod channel;
 mod withheld;
 
 use std::fmt;
@@ -18,6 +19,7 @@ use bounded_read::Limit;
 use node_ops::mask;
 pub(crate) use node_ops::mask::masked_arguments;
 
+pub use channel::{Channel, nonce};
 pub use withheld::Withheld;
 
 /// What is shown in place of a secret.

@@ -29,7 +29,7 @@ pub struct Call<'a> {
 
 impl Call<'_> {
     /// Runs [`drbd_helper::Call::handle`] for the [installed helper](INSTALLED).
-    pub fn handle(&self, log: &dyn Fn(&str), confirm: impl FnOnce(&str) -> io::Result<()>) -> u8 {
+    pub fn handle(&self, log: &dyn Fn(&str), confirm: impl Fn(&str) -> io::Result<()>) -> u8 {
         let call = drbd_helper::Call {
             event: self.event,
             object: self.object,

@@ -19,7 +19,8 @@ fn boot(stores: usize) -> Option<Cluster> {
         let (port, sectors) = (7788 + n, STORE_MIB << 11);
         conf += &format!(
             "resource r{n} {{ device /dev/drbd{n}; disk /dev/dm-{n}; meta-disk internal;
-             net {{ protocol C; ping-int 3; ping-timeout 50; timeout 200; connect-int 3; csums-alg crc32c; }}
+             net {{ protocol C; cram-hmac-alg sha1; shared-secret lab;
+                    ping-int 3; ping-timeout 50; timeout 200; connect-int 3; csums-alg crc32c; }}
              disk {{ c-plan-ahead 0; c-min-rate 0; resync-rate 400M; fencing resource-and-stonith; }}
              on node1 {{ address 10.0.254.1:{port}; }} on node2 {{ address 10.0.254.2:{port}; }} }}\n"
         );

@@ -10,12 +10,14 @@ const CONF: &str = r#"
 global { usage-count no; }
 resource r0 {
     protocol C;
+    net { cram-hmac-alg sha1; shared-secret "lab"; }
     disk { c-plan-ahead 0; resync-rate 200M; }
     on node1 { device /dev/drbd0; disk /dev/ubda1; address 10.0.254.1:7788; meta-disk internal; }
     on node2 { device /dev/drbd0; disk /dev/ubda1; address 10.0.254.2:7788; meta-disk internal; }
 }
 resource r1 {
     protocol C;
+    net { cram-hmac-alg sha1; shared-secret "lab"; }
     disk { c-plan-ahead 0; resync-rate 200M; }
     on node1 { device /dev/drbd1; disk /dev/dm-0; address 10.0.254.1:7789; meta-disk internal; }
     on node2 { device /dev/drbd1; disk /dev/dm-0; address 10.0.254.2:7789; meta-disk internal; }

@@ -33,6 +33,7 @@ fn files(stores: usize) -> (String, String) {
         writeln!(
             conf,
             "resource r{n} {{ protocol C; disk {{ c-plan-ahead 0; resync-rate 400M; fencing resource-and-stonith; }}\n\
+             net {{ cram-hmac-alg sha1; shared-secret lab; }}\n\
              device /dev/drbd{n}; disk /dev/dm-{n}; meta-disk internal;\n\
              on node1 {{ address 10.0.254.1:{port}; }} on node2 {{ address 10.0.254.2:{port}; }} }}"
         )

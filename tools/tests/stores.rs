@@ -12,14 +12,14 @@ const DRBD_CONF: &str = r#"
 global { usage-count no; }
 resource r0 {
     protocol C;
-    net { ping-int 2; ping-timeout 30; connect-int 3; }
+    net { cram-hmac-alg sha1; shared-secret "lab"; ping-int 2; ping-timeout 30; connect-int 3; }
     disk { c-plan-ahead 0; c-min-rate 0; resync-rate 200M; }
     on node1 { device /dev/drbd0; disk /dev/ubda1; address 10.0.254.1:7788; meta-disk internal; }
     on node2 { device /dev/drbd0; disk /dev/ubda1; address 10.0.254.2:7788; meta-disk internal; }
 }
 resource r1 {
     protocol C;
-    net { ping-int 2; ping-timeout 30; connect-int 3; }
+    net { cram-hmac-alg sha1; shared-secret "lab"; ping-int 2; ping-timeout 30; connect-int 3; }
     disk { c-plan-ahead 0; c-min-rate 0; resync-rate 200M; }
     on node1 { device /dev/drbd1; disk /dev/ubdb1; address 10.0.254.1:7789; meta-disk internal; }
     on node2 { device /dev/drbd1; disk /dev/ubdb1; address 10.0.254.2:7789; meta-disk internal; }

@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::process::parent_id;
-use std::process::{Command, Stdio};
 use std::{env, fs};
 
 use bounded_read::Limit;
@@ -12,13 +11,11 @@ use node_ops::{shown, shown_lines};
 use super::{ANSWER, Call, Helper};
 use crate::base::exit::{self, fence_peer};
 use crate::confirmation;
+pub use crate::node::confirmation::CONFIRM;
+use crate::node::confirmation::{DETACHED, spawn_detached};
 
-/// The option with which the helper calls itself after a resync.
-pub const CONFIRM: &str = "--confirm-resync";
 /// The option with which the helper calls itself for [`Helper::scrub_suspected`].
 pub const SCRUB: &str = "--scrub";
-/// Set for these calls, so that they are not mistaken for a user's options of the same name.
-const DETACHED: &str = "FAILOVER_HELPER_DETACHED";
 
 /// Whether this process was started by the kernel, or by the helper as its detached copy.
 ///
@@ -51,8 +48,9 @@ impl Helper<'_> {
                 let scrubbed = self.scrub_suspected(&object);
                 scrubbed.map_err(|e| format!("the scrub failed: {}", e.chain()))
             } else {
-                let confirmed = confirmation::complete_with(&object, || self.cluster());
-                confirmed.map_err(|e| format!("the end of the resync is not confirmed: {e}"))
+                let confirmed = confirmation::complete(&object, || self.cluster());
+                confirmed
+                    .map_err(|e| format!("the exchange with the peers has failed: {}", e.chain()))
             };
             let done = done.inspect_err(|why| log(&format!("{object}: {why}")));
             return done.map_or(exit::ERROR, |()| exit::DONE);
@@ -83,14 +81,7 @@ impl Helper<'_> {
 ///
 /// If it cannot be started.
 pub fn spawn(option: &str, object: &str) -> io::Result<()> {
-    Command::new(env::current_exe()?)
-        .args([option, object])
-        .env(DETACHED, "1")
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()?;
-    Ok(())
+    spawn_detached(&env::current_exe()?, option, object)
 }
 
 /// Logs to the kernel log, which is always available, and to standard error for manual calls.

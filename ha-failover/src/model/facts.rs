@@ -69,8 +69,16 @@ pub struct Facts {
     pub differs_offline: Vec<String>,
     /// The detached disks that do not hold what their metadata describes, by volume.
     pub disk_mismatches: BTreeMap<u16, DiskMismatch>,
-    /// A resync to this node has started, and the peer has not confirmed its end.
+    /// The peer has not confirmed that this replica is complete: that its last resync has ended, and
+    /// that it has not returned with an older Btrfs generation than it once had.
     pub resync_unconfirmed: bool,
+    /// A peer has found such an older generation, and the full resync has not begun yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub replica_is_older: bool,
+    /// `fencing resource-and-stonith` is in effect on this standby, but the active node has not
+    /// confirmed the same.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub policy_unconfirmed: bool,
     /// Containers that run from the store and are not in the placement.
     pub unplaced_containers: Vec<String>,
     /// What uses the resource's volumes other than the store's, by volume.

@@ -65,9 +65,20 @@ impl Facts {
                 advice!("run {} on {node}", Run::Up.of(name).on(node)),
             )
         }));
-        // The agent keeps its own record of which replicas are current.
+        // The agent keeps its own record of which replicas are current, and checks the policies.
         let manual = resource.automatic.is_none();
-        if manual && self.resync_unconfirmed && self.drbd.as_ref().is_some_and(Drbd::is_current) {
+        let is_in_sync = self.drbd.as_ref().is_some_and(Drbd::is_current);
+        all.extend(
+            self.missing_policy()
+                .filter(|_| manual && resource.has_data(node)),
+        );
+        if self.replica_is_older {
+            all.push(Finding::new(Severity::Warning, Code::DataMayBeStale,
+                name,
+                format!("the replica on {node} is older than its peer knows it to have been, as after a restored image"),
+                advice!("it is copied in full once the nodes are connected; {} on {node} waits for that", Run::WaitSync.of(name).on(node)),
+            ));
+        } else if self.resync_unconfirmed && is_in_sync {
             all.push(Finding::new(Severity::Warning, Code::DataMayBeStale,
                 name,
                 format!("the peer has not confirmed the end of the resync to {node}, so a takeover would be refused"),
@@ -81,6 +92,39 @@ impl Facts {
             ));
         }
         all
+    }
+
+    /// Why a standby could not prove that it has all writes after the loss of the active node.
+    fn missing_policy(&self) -> Option<Finding> {
+        let (name, node) = (&self.resource, &self.node);
+        let drbd = self.drbd.as_ref().filter(|drbd| drbd.is_current())?;
+        let active = drbd.primary_peer()?;
+        let (problem, remedy) = if self.policy_unconfirmed {
+            (
+                format!(
+                    "{active} has not confirmed that `fencing resource-and-stonith` is in effect there"
+                ),
+                advice!(
+                    "if it is not, set it in drbd.conf and run {} on {active}; otherwise run {} on {active}, which answers",
+                    Run::Reload.of(name).on(active),
+                    Run::Up.of(name).on(active)
+                ),
+            )
+        } else if drbd.fencing.is_some() && !drbd.freezes() && drbd.quorum.is_none() {
+            (
+                format!("DRBD runs without `fencing resource-and-stonith` on {node}"),
+                "set it on all nodes, with `failover enable fencing` or in drbd.conf".into(),
+            )
+        } else {
+            return None;
+        };
+        Some(Finding::new(
+            Severity::Warning,
+            Code::FreshnessNotProved,
+            name,
+            format!("{problem}, so {active} may write alone, and a takeover would be refused"),
+            remedy,
+        ))
     }
 
     /// Whether this standby matches the active node, and only the connection shows that.
@@ -252,7 +296,7 @@ pub(crate) fn omitted_container(container: &str, resource: &Resource, node: &str
 pub(crate) fn unconfirmed_remedy(resource: &str, node: &str) -> Advice {
     advice!(
         "check that `fencing resource-and-stonith` is in effect on the peer, and that {node} reaches it by UDP on DRBD's \
-         port or by ssh; then run {} on {node} (without ssh: `down`, then `up`)",
+         port, which needs a `shared-secret`, or by ssh; then run {} on {node} (without ssh: `failover up` on the peer first)",
         Run::WaitSync.of(resource).on(node)
     )
 }

@@ -123,6 +123,7 @@ pub const TABLE: &[Rule] = table! {
     RequirementMissing             Container  Requirements,
     DataMayBeStale                 Failover   Mount,
     FenceDeviceUnusable            Failover   FenceDevice,
+    FreshnessNotProved             Failover   NodeConfig,
     NoQuorum                       Failover   NodeConfig,
     NotAtBoot                      Switchover NodeConfig,
     SharedSecretDiffers            Switchover NodeConfig,

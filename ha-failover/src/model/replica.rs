@@ -12,7 +12,8 @@
 //!
 //! `Current` needs two things. A proof must date from this boot, because the peer may have
 //! continued alone while this node was down. And DRBD's settings must suspend the peer's writes
-//! when it loses this node, because otherwise the proof is obsolete as soon as the link fails.
+//! when it loses this node, because otherwise the proof is obsolete as soon as the link fails. The
+//! local settings say nothing about the peer's, so the peer must have confirmed them.
 //!
 //! `Ahead` is possible only with exactly two replicas and no quorum. In any other cluster the
 //! remaining nodes can continue without an operator, so this node's lead may have been overtaken.
@@ -79,7 +80,8 @@ pub enum Doubt {
     ResyncUnconfirmed,
     /// The replica has not been seen to be current in this boot.
     NotSeen,
-    /// The replica was current, but DRBD's settings let the peer acknowledge writes without it.
+    /// The replica was current, but DRBD's settings let the peer acknowledge writes without it, or
+    /// the peer has not confirmed that they do not.
     Unfenced,
 }
 
@@ -123,6 +125,8 @@ pub(crate) struct StandingInputs<'a> {
     /// A Primary that loses this node acknowledges no more writes until this node is fenced or
     /// outdated.
     pub(crate) peer_waits_for_fencing: bool,
+    /// Only the local settings say so, and the peer has not confirmed it.
+    pub(crate) policy_unconfirmed: bool,
 }
 
 impl<'a> StandingInputs<'a> {
@@ -143,7 +147,9 @@ impl<'a> StandingInputs<'a> {
             }
             _ if is_ahead && self.disk >= Disk::Consistent => Standing::Ahead { epoch: self.epoch },
             _ if !self.was_current => Standing::Unknown(Doubt::NotSeen),
-            _ if !self.peer_waits_for_fencing => Standing::Unknown(Doubt::Unfenced),
+            _ if !self.peer_waits_for_fencing || self.policy_unconfirmed => {
+                Standing::Unknown(Doubt::Unfenced)
+            }
             _ => Standing::Current,
         }
     }
@@ -186,7 +192,9 @@ impl Facts {
                 .min()
                 .unwrap_or(Disk::Diskless),
             epoch: self.ledger.epoch,
-            outdated_by_record: self.outdated.as_deref(),
+            outdated_by_record: (self.outdated.as_deref()).or(self
+                .replica_is_older
+                .then_some("the Btrfs generation that the peer has recorded for this node")),
             etcd_record_unread: self.record_unseen,
             resync_unconfirmed: self.resync_unconfirmed,
             split_brain: self.split_brain.is_some(),
@@ -196,6 +204,7 @@ impl Facts {
             refused_as_source: is_only_peer_disconnected && self.refused_as_source,
             was_current: proof.is_some(),
             peer_waits_for_fencing: drbd_shows(|d| d.freezes() && d.protocol != Some(Protocol::A)),
+            policy_unconfirmed: self.policy_unconfirmed,
         };
         Replica {
             standing: standing_inputs.standing(),

@@ -71,13 +71,13 @@ impl Node {
 
             Action::InitializeFromHere => self.initialize_from_here(deadline),
             Action::SkipInitialSync => self.skip_initial_sync(deadline),
-            Action::Promote => self.promote(deadline),
+            Action::Promote => self.promote_with_peers(deadline),
             Action::PromoteQuorate => self.promote_quorate(deadline),
             Action::PromoteFenced { off }
             | Action::PromoteWithoutQuorum { off }
             | Action::DeclareDataCurrent { off, .. }
             | Action::PromoteUnfenced { off, .. } => {
-                self.promote_on(action, off, evidence, deadline)
+                self.promoting(|| self.promote_on(action, off, evidence, deadline))
             }
             Action::ResumeIo { off } => self.resume_io(off, evidence, deadline),
             Action::FailHeldWrites { .. } => self.fail_held_writes(deadline),
@@ -105,7 +105,7 @@ impl Node {
             Action::RecordPlacement => self.record_placement(),
             Action::RecordReleased => self.record_released(),
             Action::RecordPeerOwns { node } => self.record_peer_owns(node),
-            Action::RecordSeen => self.record_seen(),
+            Action::RecordSeen => self.record_seen(true),
             Action::RecordWiped => self.record_wiped(),
             Action::RecordAdopted { helper_before } => self.record_adopted(helper_before.as_ref()),
             Action::RecordHandedBack => self.record_handed_back(),

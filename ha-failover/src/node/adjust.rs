@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use drbd_conf::Step;
-use drbd_nl::{Dialect, Operation, Resource};
+use drbd_nl::{Dialect, FencingPolicy, Operation, Resource};
 
 use super::Node;
 use super::step::{Performed, error, failed};
 use crate::base::done::{Done, Failure};
 use crate::model::facts::{Drift, Role};
+use crate::state::confirmed_policy;
 
 /// Settings that an adjustment leaves out: they are fixed while DRBD runs, or set by this crate.
 const NOT_ADJUSTED: [&str; 5] = [
@@ -119,6 +120,16 @@ fn online(step: Step, running: &Resource, dialect: Dialect) -> Option<Operation>
     Some(operation)
 }
 
+/// The fencing policy that a request sets. It is an option of the disk in DRBD 8.4, and of the
+/// connection in DRBD 9.
+fn policy_of(operation: &mut Operation, dialect: Dialect) -> Option<&mut Option<FencingPolicy>> {
+    match (operation, dialect) {
+        (Operation::ChangeDiskOptions { options, .. }, Dialect::V84) => Some(&mut options.fencing),
+        (Operation::ChangeNetOptions { options, .. }, Dialect::V9) => Some(&mut options.fencing),
+        _ => None,
+    }
+}
+
 /// Whether a request makes, changes or ends a connection.
 fn concerns_connection(operation: &Operation) -> bool {
     matches!(
@@ -178,19 +189,55 @@ impl Node {
     }
 
     pub(super) fn adjust(&self, deadline: Duration) -> Performed {
-        let family = self.family()?;
-        let state = self.state_of_drbd().map_err(|e| error(&e))?;
-        let running = state.resource(&self.resource.name);
-        let running = running.ok_or_else(|| self.not_configured())?;
-        let before = self.seen(running);
+        let (before, dialect) = (self.observed()?, self.dialect()?);
         // A stronger policy says nothing about the writes that the peer has acknowledged alone so far.
         if before.role != Role::Primary && !before.connected() && !before.holds_writes_for_peers() {
             self.forget_data_was_current()?;
         }
+        let mut operations = self.online_changes()?;
+        let gives_up_policy = |operation: &mut Operation| {
+            policy_of(operation, dialect)
+                .is_some_and(|policy| *policy != Some(FencingPolicy::ResourceAndStonith))
+        };
+        let done = if before.role == Role::Primary
+            && before.freezes()
+            // With a quorum, a takeover does not rest on the policy.
+            && before.quorum.is_none()
+            && operations.iter_mut().any(gives_up_policy)
+        {
+            // The other settings change first, because the peers learn some through the connection.
+            for policy in operations
+                .iter_mut()
+                .filter_map(|it| policy_of(it, dialect))
+            {
+                *policy = Some(FencingPolicy::ResourceAndStonith);
+            }
+            self.run_all(&operations, deadline)?;
+            self.withdraw_policy(deadline, || self.run_all(&self.online_changes()?, deadline))?
+        } else {
+            self.run_all(&operations, deadline)?
+        };
+        let after = self.observed()?;
+        self.note_policy(&after);
+        if after.freezes() != before.freezes() {
+            self.tidy(|| confirmed_policy::forget(&self.resource.name))?;
+            if after.freezes() {
+                self.answer_waiting_peers();
+            }
+        }
+        Ok(done)
+    }
+
+    /// The requests that give the running resource those settings of drbd.conf that can change online.
+    fn online_changes(&self) -> Performed<Vec<Operation>> {
+        let family = self.family()?;
+        let state = self.state_of_drbd().map_err(|e| error(&e))?;
+        let running = state.resource(&self.resource.name);
+        let running = running.ok_or_else(|| self.not_configured())?;
         let steps = self.conf.adjustment(running, &family).map_err(failed)?;
         let operations = steps
             .into_iter()
             .filter_map(|step| online(step, running, family.dialect));
-        self.run_all(&operations.collect::<Vec<_>>(), deadline)
+        Ok(operations.collect())
     }
 }

@@ -5,18 +5,23 @@
 //! gives the resource (DRBD itself uses TCP there). The socket closes when the process ends, and so
 //! do the answers. They only decide whether `release` begins: a wrong "yes" interrupts the service
 //! until it is started again, and loses no data.
+//!
+//! Question and answer are [signed](Channel), and the answer repeats the question's nonce. Without
+//! a shared secret or an answer, the caller asks by ssh.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Shutdown, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixStream;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage, sockopt};
+
+use crate::secret::{Channel, nonce};
 
 /// How long to wait for an answer before the question is repeated.
 const PATIENCE: Duration = Duration::from_millis(300);
@@ -31,15 +36,25 @@ const SILENCE: Duration = Duration::from_secs(5);
 /// Longer than any question or answer: names have at most 64 bytes.
 const MESSAGE: usize = 512;
 
-fn question(resource: &str, nonce: u64) -> String {
-    format!("ha-failover 1 armed? {resource} {nonce:016x}")
+const QUESTION: &[u8] = b"armed? ";
+const ANSWER: &[u8] = b"armed ";
+
+/// The peers by address, each with its channel if the nodes share a secret.
+pub(crate) type Peers = BTreeMap<IpAddr, Option<Channel>>;
+
+/// The reply to a datagram from a peer, if it is a question.
+fn reply(datagram: &[u8], resource: &str, channel: Option<&Channel>) -> Option<Vec<u8>> {
+    // Release 0.2.3 asks without a signature, and could not hand a store over to an upgraded node
+    // otherwise. The reply changes nothing here, and no later release believes it.
+    let unsigned = format!("ha-failover 1 armed? {resource} ");
+    if let Some(nonce) = datagram.strip_prefix(unsigned.as_bytes()) {
+        return Some([format!("ha-failover 1 armed {resource} ").as_bytes(), nonce].concat());
+    }
+    let nonce = channel?.verify(datagram)?.strip_prefix(QUESTION)?;
+    Some(channel?.sign(&[ANSWER, nonce].concat()))
 }
 
-fn answer(resource: &str, nonce: u64) -> String {
-    format!("ha-failover 1 armed {resource} {nonce:016x}")
-}
-
-/// Binds a non-blocking socket to a resource's port, which the confirmation of a resync may use at
+/// Binds a non-blocking socket to a resource's port, which the confirmation may use at
 /// the same time. Its sockets are connected to the peer's port, so each datagram reaches the right
 /// one.
 pub(crate) fn bind_shared(at: SocketAddr) -> io::Result<UdpSocket> {
@@ -67,10 +82,10 @@ pub(crate) struct Answers {
 
 impl Answers {
     /// Starts to answer on `at`, and only to these peers.
-    pub(crate) fn begin(at: SocketAddr, resource: &str, peers: &[IpAddr]) -> io::Result<Self> {
+    pub(crate) fn begin(at: SocketAddr, resource: &str, peers: Peers) -> io::Result<Self> {
         let socket = bind_shared(at)?;
         let (stopped, stop) = UnixStream::pair()?;
-        let (resource, peers) = (resource.to_owned(), peers.to_owned());
+        let resource = resource.to_owned();
         let thread = thread::Builder::new()
             .name("ha-armed".into())
             .spawn(move || {
@@ -86,16 +101,11 @@ impl Answers {
                     let Ok((n, from)) = socket.recv_from(&mut buffer) else {
                         continue;
                     };
-                    if !peers.contains(&from.ip()) {
-                        continue;
-                    }
-                    let text = String::from_utf8_lossy(&buffer[..n]);
-                    let nonce = text
-                        .rsplit_once(' ')
-                        .and_then(|(_, nonce)| u64::from_str_radix(nonce, 16).ok());
-                    if let Some(nonce) = nonce.filter(|n| question(&resource, *n) == text) {
-                        // The peer connects again.
-                        let _ = socket.send_to(answer(&resource, nonce).as_bytes(), from);
+                    if let Some(channel) = peers.get(&from.ip())
+                        && let Some(reply) = reply(&buffer[..n], &resource, channel.as_ref())
+                    {
+                        // The peer asks again.
+                        let _ = socket.send_to(&reply, from);
                     }
                 }
             })?;
@@ -119,10 +129,9 @@ impl Drop for Answers {
 
 /// Asks at these pairs of addresses, ours first; blocks for about six seconds at most. Returns the
 /// number of the pair at which a process waits, or how it was asked.
-pub(crate) fn ask(paths: &[(SocketAddr, SocketAddr)], resource: &str) -> Result<usize, String> {
-    static ASKED: AtomicU64 = AtomicU64::new(0);
+pub(crate) fn ask(paths: &[(SocketAddr, SocketAddr, &Channel)]) -> Result<usize, String> {
     let begun = Instant::now();
-    let nonce = ASKED.fetch_add(1, Ordering::Relaxed) ^ (u64::from(std::process::id()) << 32);
+    let nonce = nonce().map_err(|e| e.to_string())?.to_ne_bytes();
     let mut why = "drbd.conf has no address for the peer".to_owned();
     let mut limit = LIMIT;
     // One each, so that a late answer still counts.
@@ -131,8 +140,8 @@ pub(crate) fn ask(paths: &[(SocketAddr, SocketAddr)], resource: &str) -> Result<
     while !last {
         // A process that was kept waiting beyond the limit still reads the answer that has come meanwhile.
         last = begun.elapsed() >= limit;
-        for (at, (ours, theirs)) in paths.iter().enumerate() {
-            match once(&mut sockets[at], *ours, *theirs, resource, nonce) {
+        for (at, (ours, theirs, channel)) in paths.iter().enumerate() {
+            match once(&mut sockets[at], *ours, *theirs, channel, &nonce) {
                 Ok(true) => return Ok(at),
                 Ok(false) => {
                     why = format!("no answer from UDP {theirs}");
@@ -153,8 +162,8 @@ fn once(
     socket: &mut Option<UdpSocket>,
     ours: SocketAddr,
     theirs: SocketAddr,
-    resource: &str,
-    nonce: u64,
+    channel: &Channel,
+    nonce: &[u8],
 ) -> io::Result<bool> {
     let socket = match socket {
         Some(socket) => socket,
@@ -165,10 +174,10 @@ fn once(
             socket.insert(new)
         }
     };
-    socket.send(question(resource, nonce).as_bytes())?;
+    socket.send(&channel.sign(&[QUESTION, nonce].concat()))?;
     let mut buffer = [0; MESSAGE];
     match socket.recv(&mut buffer) {
-        Ok(n) => Ok(buffer[..n] == *answer(resource, nonce).as_bytes()),
+        Ok(n) => Ok(channel.verify(&buffer[..n]) == Some(&[ANSWER, nonce].concat())),
         Err(e)
             if matches!(
                 e.kind(),
@@ -191,69 +200,66 @@ mod tests {
         socket.local_addr().unwrap()
     }
 
+    const LOCAL: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+
+    fn channel(subject: &str) -> Channel {
+        Channel::new(b"hush", subject, LOCAL, LOCAL).unwrap()
+    }
+
+    fn ask_at(at: SocketAddr, subject: &str) -> Result<usize, String> {
+        ask(&[((LOCAL, 1).into(), at, &channel(subject))])
+    }
+
     #[test]
     fn peer_confirms_readiness_only_while_a_handover_of_that_resource_is_waiting() {
         let at = free();
-        let here: SocketAddr = "127.0.0.1:1".parse().unwrap();
-        let paths = [(here, at)];
-        let no = ask(&paths, "r0");
+        let no = ask_at(at, "r0");
         assert!(
             matches!(&no, Err(why) if why.contains("no handover is listening at UDP 127.0.0.1")),
             "{no:?}"
         );
-        let answers = Answers::begin(at, "r0", &[here.ip()]).unwrap();
-        assert_eq!(ask(&paths, "r0"), Ok(0));
-        // A question about another resource has another answer.
-        assert!(ask(&paths, "r1").is_err());
+        let answers = Answers::begin(at, "r0", [(LOCAL, Some(channel("r0")))].into()).unwrap();
+        assert_eq!(ask_at(at, "r0"), Ok(0));
+        assert!(ask_at(at, "r1").is_err());
         drop(answers);
-        assert!(ask(&paths, "r0").is_err());
-        assert!(matches!(ask(&[], "r0"), Err(why) if why.contains("no address")));
+        assert!(ask_at(at, "r0").is_err());
+        assert!(matches!(ask(&[]), Err(why) if why.contains("no address")));
     }
 
     #[test]
-    fn answer_to_the_first_armed_query_is_accepted_after_retransmissions() {
+    fn unsigned_and_recorded_answers_are_ignored_and_a_late_one_is_accepted() {
         let peer = UdpSocket::bind("127.0.0.1:0").unwrap();
         peer.set_read_timeout(Some(SILENCE)).unwrap();
-        let paths = [("127.0.0.1:1".parse().unwrap(), peer.local_addr().unwrap())];
-        let asked = thread::spawn(move || ask(&paths, "r0"));
+        let at = peer.local_addr().unwrap();
+        let asked = thread::spawn(move || ask_at(at, "r0"));
         let mut buffer = [0; MESSAGE];
-        // It is answered when it has been asked for the third time.
         let mut heard = || {
             peer.recv_from(&mut buffer)
                 .map(|(n, from)| (buffer[..n].to_vec(), from))
         };
         let (first, from) = heard().unwrap();
-        for _ in 0..2 {
+        let channel = channel("r0");
+        let answer = reply(&first, "r0", Some(&channel)).unwrap();
+        let unsigned = channel.verify(&answer).unwrap().to_vec();
+        let recorded = channel.sign(&[ANSWER, &[7; 16]].concat());
+        for wrong in [unsigned, recorded] {
+            peer.send_to(&wrong, from).unwrap();
+            // The question is repeated, so the answer was not believed.
             assert_eq!(heard().unwrap(), (first.clone(), from));
         }
-        let text = String::from_utf8(first).unwrap().replace("armed?", "armed");
-        peer.send_to(text.as_bytes(), from).unwrap();
+        peer.send_to(&answer, from).unwrap();
         assert_eq!(asked.join().unwrap(), Ok(0));
     }
 
     #[test]
     fn unknown_senders_and_malformed_queries_get_no_answer() {
-        let at = free();
-        let _answers = Answers::begin(at, "r0", &["127.0.0.2".parse().unwrap()]).unwrap();
-        let here: SocketAddr = "127.0.0.1:1".parse().unwrap();
-        assert!(matches!(ask(&[(here, at)], "r0"), Err(why) if why.contains("no answer")));
-        // Neither does anything that is not a question.
-        let peer = UdpSocket::bind("127.0.0.2:0").unwrap();
-        peer.set_read_timeout(Some(Duration::from_millis(200)))
-            .unwrap();
-        for text in [
-            "",
-            " ",
-            "ha-failover 1 armed? r0",
-            "ha-failover 1 armed? r0 xyz",
-            "\u{ff}",
-        ] {
-            peer.send_to(text.as_bytes(), at).unwrap();
+        let (at, channel) = (free(), channel("r0"));
+        let peers = [([127, 0, 0, 2].into(), Some(channel.clone()))];
+        let _answers = Answers::begin(at, "r0", peers.into()).unwrap();
+        assert!(matches!(ask_at(at, "r0"), Err(why) if why.contains("no answer")));
+        for datagram in [&b""[..], QUESTION, b"\xff", &channel.sign(ANSWER)] {
+            assert_eq!(reply(datagram, "r0", Some(&channel)), None);
         }
-        assert!(peer.recv(&mut [0; 16]).is_err());
-        peer.send_to(question("r0", 7).as_bytes(), at).unwrap();
-        let mut buffer = [0; 64];
-        let n = peer.recv(&mut buffer).unwrap();
-        assert_eq!(&buffer[..n], answer("r0", 7).as_bytes());
+        assert_eq!(reply(&channel.sign(QUESTION), "r0", None), None);
     }
 }

@@ -95,6 +95,8 @@ pub(super) struct NodeConf {
     view: Option<NodeView>,
     /// The paths to the other nodes.
     pub(super) paths: Vec<Ends>,
+    /// The `shared-secret` of the connection to each other node.
+    pub(super) secrets: BTreeMap<String, Secret>,
     /// How DRBD identifies the other nodes.
     pub(super) others: Vec<Other>,
     /// Settings of this resource that drbdadm of 8.4 cannot read, and those that drbdadm of 9
@@ -323,6 +325,9 @@ impl NodeConf {
                 }),
             };
             facts.peers.insert(name.clone(), ends);
+            if let Some(secret) = peer.net.text("shared-secret") {
+                conf.secrets.insert(name.clone(), Secret::new(secret));
+            }
             conf.paths
                 .extend(peer.paths.iter().map(|(ours, theirs)| Ends {
                     node: name.clone(),

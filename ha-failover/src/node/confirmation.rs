@@ -1,29 +1,52 @@
-//! The node's part of a resync [confirmation](crate::confirmation): markers and the UDP exchange.
+//! The node's part of the [confirmation](crate::confirmation): it starts the exchange, waits for it,
+//! and reads its results.
 
 mod exchange;
+mod generations;
+mod testimony;
+mod wire;
+mod withdrawal;
 
-use std::fs::File;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use drbd_nl::Connection;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
+use node_ops::files;
 
 use super::Node;
+use super::drbd::at_the_end;
 use super::host_snapshot::HostSnapshot;
 use super::step::{Performed, failed};
+use crate::base::error::Result;
 use crate::base::runtime;
-use crate::model::facts::{Drbd, Role};
+use crate::model::facts::{Drbd, Facts, Role};
 use crate::model::hazards::unconfirmed_remedy;
 use crate::node::cib;
 use crate::placement::Resource;
-use crate::state::resync_markers::{self as markers, Marker, ResyncSide, UNCONFIRMED_RESYNC_DIR};
-use exchange::{Exchange, Progress};
+use crate::state::confirmed_policy;
+use crate::state::resync_markers::{self as markers, Marker, MarkerKind, UNCONFIRMED_RESYNC_DIR};
+pub(crate) use exchange::is_running;
+use exchange::{Exchange, Progress, running_file};
+pub(crate) use testimony::Testimony;
+use testimony::{Evidence, confirms_resyncs, node_id};
 
-/// How long `status` waits for a confirmation that is under way, instead of reporting it as
-/// missing.
-pub(super) const STATUS_GRACE: Duration = Duration::from_secs(5);
+/// The option with which the helper is started for an exchange.
+pub const CONFIRM: &str = "--confirm-resync";
+/// Set for the detached helper, so that its options are not mistaken for a user's of the same name.
+pub(crate) const DETACHED: &str = "FAILOVER_HELPER_DETACHED";
+
+/// Has a file for each resource that a command is promoting.
+const PROMOTING_DIR: &str = runtime_path!("promoting");
+
+/// How long `status` and most commands wait for a confirmation that is under way.
+const GRACE: Duration = Duration::from_secs(5);
 /// The same for operations that end with a complete replica.
 pub(super) const OPERATION_GRACE: Duration = Duration::from_secs(15);
 /// How long `wait-sync` asks, and how long ssh may take.
@@ -31,17 +54,41 @@ pub(crate) const ASK_FOR: Duration = Duration::from_secs(30);
 /// The first and the longest interval between two uses of the slower means, when UDP brings no
 /// answer.
 const ESCALATE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
+/// The time between two checks of a command that waits for the exchange.
+const POLL: Duration = Duration::from_millis(25);
 
-/// Asks a peer, other than by UDP, whether it would suspend I/O on losing this node. The arguments are
-/// the resource, this node and the peer.
-pub(crate) type AskPeer<'a> = &'a dyn Fn(&Resource, &str, &str) -> Option<bool>;
+/// Asks a peer for its testimony, other than by UDP. The arguments are the resource, this node and
+/// the peer.
+pub(crate) type AskPeer<'a> = &'a dyn Fn(&Resource, &str, &str) -> Option<Testimony>;
+
+/// Starts `helper` with an internal option, and does not wait for it.
+pub(crate) fn spawn_detached(helper: &Path, option: &str, object: &str) -> io::Result<()> {
+    let mut child = Command::new(helper)
+        .args([option, object])
+        .env(DETACHED, "1")
+        // It must neither keep a store busy nor receive the terminal's signals.
+        .current_dir("/")
+        .process_group(0)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()?;
+    // A long-running caller would otherwise collect zombies.
+    let _ = std::thread::Builder::new().spawn(move || child.wait());
+    Ok(())
+}
+
+/// Whether a command is promoting `resource`, so that DRBD's `fence-peer` call is part of a failover.
+pub(crate) fn is_promoting(resource: &str) -> bool {
+    runtime::resolve(PROMOTING_DIR).join(resource).exists()
+}
 
 /// Runs the exchange for `object` to its end. `open` returns the node for a resource name.
 pub(crate) fn run_exchange(
     object: &str,
     open: impl Fn(&str) -> Option<Node>,
     ask: AskPeer<'_>,
-) -> drbd_nl::Result<()> {
+) -> Result<()> {
     let Some(mut exchange) = Exchange::about(object)? else {
         return Ok(());
     };
@@ -59,46 +106,27 @@ pub(crate) fn run_exchange(
             std::thread::sleep(Duration::from_secs(1));
         }
     }
-    let received = exchange.is_target();
-    drive(
-        &mut exchange,
-        || true,
-        || node().is_some_and(|node| node.escalate(ask)),
-    )?;
-    if received
+    let [mut interval, longest] = ESCALATE;
+    let mut since = Instant::now();
+    loop {
+        match exchange.round()? {
+            Progress::Done => break,
+            Progress::Waiting => (since, interval) = (Instant::now(), ESCALATE[0]),
+            Progress::Unanswered { by_udp } => {
+                let is_due = since.elapsed() >= interval || (!by_udp && interval == ESCALATE[0]);
+                let escalate = || node().map(|node| node.escalate(ask));
+                let markers = runtime::resolve(UNCONFIRMED_RESYNC_DIR);
+                if is_due && one_at_a_time(&markers, escalate).is_some() {
+                    (since, interval) = (Instant::now(), (interval * 2).min(longest));
+                }
+            }
+        }
+    }
+    if exchange.has_received_resync
         && let Some(node) = node()
         && let Ok(Some(drbd)) = node.snapshot()
     {
         node.record_disks(&drbd);
-    }
-    Ok(())
-}
-
-/// Runs an exchange while it is `wanted`. `escalate` returns whether it got the confirmation by
-/// other means.
-fn drive(
-    exchange: &mut Exchange,
-    wanted: impl Fn() -> bool,
-    escalate: impl Fn() -> bool,
-) -> drbd_nl::Result<()> {
-    let [mut interval, longest] = ESCALATE;
-    let mut since = Instant::now();
-    while wanted() {
-        match exchange.round()? {
-            Progress::Done => break,
-            Progress::Unanswered(markers) if since.elapsed() >= interval => {
-                let Some(confirmed) =
-                    one_at_a_time(&runtime::resolve(UNCONFIRMED_RESYNC_DIR), &escalate)
-                else {
-                    continue;
-                };
-                if confirmed {
-                    markers.iter().for_each(Marker::remove);
-                }
-                (since, interval) = (Instant::now(), (interval * 2).min(longest));
-            }
-            Progress::Unanswered(_) | Progress::Waiting => {}
-        }
     }
     Ok(())
 }
@@ -111,69 +139,186 @@ fn one_at_a_time<T>(markers: &Path, work: impl FnOnce() -> T) -> Option<T> {
     (!taken).then(work)
 }
 
-/// Whether a node acknowledges no write that an UpToDate peer lacks. Without a disk it cannot.
-pub(crate) fn waits_for_peers(drbd: &Drbd) -> bool {
-    drbd.freezes() || drbd.has_lost_its_disks()
-}
-
-/// Whether the answer of a peer counts: it is the Primary, or there is none.
-fn is_authority(drbd: &Drbd, role: Role) -> bool {
-    role == Role::Primary || (drbd.primary_peer().is_none() && drbd.connected())
-}
-
 impl Node {
-    /// Whether a resync to this node lacks its confirmation. Waits up to `grace` after its end, on
-    /// either side.
-    pub(super) fn resync_unconfirmed(
-        &self,
-        drbd: &Drbd,
-        look: &HostSnapshot,
-        grace: Duration,
-    ) -> bool {
+    /// Sets the facts about what the peers have not confirmed. For a status, it first waits a moment
+    /// for a confirmation that is under way, and starts one that is missing.
+    pub(super) fn gather_confirmation(&self, drbd: &Drbd, look: &HostSnapshot, facts: &mut Facts) {
+        let is_standby = drbd.role != Role::Primary && self.resource.has_data(&self.name);
+        let running = look.drbd.as_ref();
+        let running = running.and_then(|state| state.resource(&self.resource.name));
+        let connections: Vec<_> = running.iter().flat_map(|it| &it.connections).collect();
+        let active = drbd.primary_peer().or(facts.ledger.owner.as_deref());
+        let mut peers = at_the_end(&self.conf.others, &connections).into_iter();
+        let active = peers.find(|(other, _)| Some(other.name.as_str()) == active);
+        let active = active.and_then(|(_, connection)| connection).map(node_id);
+        let lacks_policy = || {
+            let confirmed = confirmed_policy::peers(&self.resource.name);
+            let is_confirmed = active.map_or(!confirmed.is_empty(), |id| confirmed.contains(&id));
+            is_standby && drbd.freezes() && !is_confirmed && self.needs_confirmation(drbd)
+        };
+        let arrival = || is_standby.then(|| self.generations().arrival()).flatten();
         let markers = Marker::parse_from_paths(&look.helper_reports, &self.objects(drbd));
-        if markers.is_empty() || !self.needs_confirmation(drbd) {
-            return false;
+        if self.shows() && drbd.is_current() && !facts.ledger.handed_back {
+            if !markers.is_empty() && self.needs_confirmation(drbd) {
+                self.await_markers(drbd, &markers, GRACE);
+            }
+            let is_open = || lacks_policy() || arrival().is_some();
+            if drbd.primary_peer().is_some() && is_open() {
+                self.await_exchange(look.begun, is_open);
+            }
         }
-        self.await_markers(drbd, &markers, grace);
-        drbd.role != Role::Primary && self.awaits_confirmation(drbd)
+        let arrival = arrival();
+        let is_uncompared =
+            arrival.is_some_and(|it| it.has_followed_peer || drbd.primary_peer().is_some());
+        let has_marker = is_standby && !markers.is_empty() && self.awaits_end_of_resync(drbd);
+        facts.replica_is_older = arrival.is_some_and(|it| it.is_older);
+        facts.resync_unconfirmed = facts.replica_is_older
+            || ((has_marker || is_uncompared) && self.needs_confirmation(drbd));
+        facts.policy_unconfirmed = lacks_policy();
     }
 
-    /// Waits for a confirmation that is under way, on either side.
+    /// Waits while a question `is_open` and its exchange is young, for a status that has `begun`
+    /// at that time. Starts an exchange if none runs, as after an upgrade.
+    fn await_exchange(&self, begun: Instant, is_open: impl Fn() -> bool) {
+        let name = &self.resource.name;
+        let age = || {
+            fs::metadata(running_file(name))
+                .ok()?
+                .modified()
+                .ok()?
+                .elapsed()
+                .ok()
+        };
+        let is_young = || !is_running(name) || age().is_none_or(|age| age < GRACE);
+        if !is_running(name) && !self.start_exchange() {
+            return;
+        }
+        while is_open() && begun.elapsed() < GRACE && is_young() {
+            self.waiting(|| std::thread::sleep(POLL));
+        }
+    }
+
+    /// Starts the detached helper, and returns whether it runs. If it does not, the peers' word
+    /// stays missing, which `status` reports.
+    pub(super) fn start_exchange(&self) -> bool {
+        let name = &self.resource.name;
+        let start = || {
+            let _ = self.generations().publish(name);
+            spawn_detached(&self.helper, CONFIRM, name).is_ok()
+        };
+        self.resource.has_data(&self.name) && self.tidy(start).unwrap_or(false)
+    }
+
+    /// Whether this node needs a statement of a peer that it could get now.
+    fn has_question(&self) -> bool {
+        let has_question = |evidence: &Evidence<'_>| {
+            let mut connections = evidence.resource.connections.iter();
+            connections.any(|it| evidence.is_complete(it) && evidence.has_question_for(it))
+        };
+        self.resource.has_data(&self.name) && self.with_evidence(has_question).unwrap_or(false)
+    }
+
+    /// Asks the peers what is open, and waits a moment for their answers. With `also_answers`, the
+    /// exchange is started even if only a peer may have a question.
+    pub(super) fn exchange_confirmations(&self, drbd: &Drbd, also_answers: bool) {
+        let has_replica_peer = drbd.copies().any(|(_, peer)| peer.connected());
+        let is_standby = drbd.role != Role::Primary;
+        let is_wanted = (also_answers && (has_replica_peer || is_standby))
+            || (is_standby && self.has_question());
+        if is_wanted && self.start_exchange() {
+            let begun = Instant::now();
+            while begun.elapsed() < GRACE && self.has_question() && !self.is_interrupted() {
+                self.waiting(|| std::thread::sleep(2 * POLL));
+            }
+        }
+    }
+
+    /// Waits a moment until a standby that already asks has this node's answer.
+    pub(super) fn answer_waiting_peers(&self) {
+        let dir = runtime::resolve(UNCONFIRMED_RESYNC_DIR);
+        let owed = Marker::create(&dir, &self.resource.name, MarkerKind::Source(None));
+        let (begun, is_started) = (Instant::now(), self.start_exchange());
+        if let Ok(owed) = owed {
+            while is_started && owed.exists() && begun.elapsed() < GRACE / 5 {
+                self.waiting(|| std::thread::sleep(POLL));
+            }
+            owed.remove();
+        }
+    }
+
+    /// Refuses to serve a replica that a peer finds to be older than it once was.
+    pub(super) fn verify_not_older(&self, drbd: &Drbd) -> Performed<()> {
+        if self.generations().arrival().is_none() || !drbd.is_current() {
+            return Ok(());
+        }
+        self.exchange_confirmations(drbd, false);
+        let is_older = self.generations().arrival().is_some_and(|it| it.is_older);
+        if !is_older && self.observed()?.all_disks(crate::facts::Disk::UpToDate) {
+            return Ok(());
+        }
+        let name = &self.resource.name;
+        Err(failed(format!(
+            "{name}: this replica is older than {} knows it to have been, and is copied in full",
+            self.peer()
+        ))
+        .remedy(format!(
+            "run `failover wait-sync {name}`, then this command again"
+        )))
+    }
+
+    /// Runs a promotion, during which DRBD's `fence-peer` handler starts no exchange.
+    pub(super) fn promoting(&self, promote: impl FnOnce() -> Performed) -> Performed {
+        let dir = runtime::resolve(PROMOTING_DIR);
+        let file = dir.join(&self.resource.name);
+        // Without the file, the handler only takes longer.
+        let _ = files::make_dirs(&dir, files::PRIVATE_DIR).and_then(|()| files::create_new(&file));
+        let promoted = promote();
+        let _ = fs::remove_file(file);
+        promoted
+    }
+
+    /// Waits for the confirmation of a resync that is under way, on either side.
     pub(super) fn await_confirmation(&self, drbd: &Drbd) {
         if self.needs_confirmation(drbd) {
             self.await_markers(drbd, &self.markers(drbd), OPERATION_GRACE);
         }
     }
 
-    /// Obtains the confirmation for a replica that DRBD shows as current.
+    /// Obtains the confirmation for a replica that DRBD shows as current. It also returns if the
+    /// replica ceases to be complete.
     pub(super) fn confirm_resync(&self, ask: AskPeer<'_>) -> Performed<()> {
         // Events do not carry the fencing policy.
         let drbd = &self.observed()?;
-        let name = &self.resource.name;
-        let required = self.needs_confirmation(drbd) && self.resource.automatic.is_none();
-        if !required || !self.awaits_confirmation(drbd) {
+        if !self.has_question() {
             self.await_confirmation(drbd);
             return Ok(());
         }
-        let begun = Instant::now();
-        let wanted = || begun.elapsed() < ASK_FOR && !self.interrupted.load(Ordering::SeqCst);
-        let asked = Exchange::about(name).and_then(|exchange| match exchange {
-            Some(mut exchange) => drive(&mut exchange, wanted, || self.escalate(ask)),
-            None => Ok(()),
-        });
-        asked.map_err(|e| super::drbd::failure(&e))?;
-        if self.awaits_confirmation(drbd) {
-            let peer = self.peer();
-            return Err(failed(format!(
-                "{name}: the resync has ended, but {peer} has not confirmed that"
-            ))
-            .remedy(unconfirmed_remedy(name, &self.name).text));
+        if !self.needs_confirmation(drbd) {
+            self.exchange_confirmations(drbd, false);
+            return Ok(());
+        }
+        self.start_exchange();
+        let (begun, mut ask_at) = (Instant::now(), 2 * ESCALATE[0]);
+        while self.has_question() {
+            if begun.elapsed() >= ASK_FOR || self.is_interrupted() {
+                let (name, peer) = (&self.resource.name, self.peer());
+                return Err(failed(format!(
+                    "{name}: the replicas are in sync, but {peer} has not confirmed that"
+                ))
+                .remedy(unconfirmed_remedy(name, &self.name).text));
+            }
+            // The helper asks by ssh too, but only the caller may know the placement and transport.
+            if begun.elapsed() >= ask_at {
+                self.escalate(ask);
+                ask_at *= 2;
+            }
+            std::thread::sleep(2 * POLL);
         }
         Ok(())
     }
 
-    /// Without the fencing policy no exchange runs, so nothing else repeats a dropped report of a
-    /// resync's end.
+    /// Without the fencing policy the end of a resync is not confirmed, so nothing else repeats a
+    /// dropped report of it.
     pub(super) fn repeat_report_if_unfenced(&self, drbd: &Drbd) {
         if !drbd.freezes() && drbd.role != Role::Primary && self.report_end_of_resync().is_err() {
             // A slow handler delays the requests. The replica is complete either way.
@@ -181,7 +326,7 @@ impl Node {
         }
     }
 
-    /// Drops pending confirmations: the resource is down, or this replica is now the one in use.
+    /// Drops the unconfirmed resyncs: the resource is down, or this replica is now the one in use.
     pub(super) fn forget_unconfirmed(&self) {
         let minors = self.conf.facts.volumes.values().map(|v| v.minor);
         let all = Marker::list(
@@ -189,20 +334,43 @@ impl Node {
             &markers::drbd_object_names(&self.resource.name, minors),
         );
         all.iter()
-            .filter(|m| m.side == ResyncSide::Target)
+            .filter(|m| m.kind == MarkerKind::Target)
             .for_each(Marker::remove);
     }
 
-    /// Without the policy a takeover is refused anyway, and Pacemaker records outdated nodes
-    /// itself.
-    fn needs_confirmation(&self, drbd: &Drbd) -> bool {
-        drbd.freezes() && cib::managed(Path::new("/"), &self.resource.name, &self.name).is_none()
+    /// Drops the peers' confirmations, and ends the exchange: nothing keeps them valid any more.
+    pub(super) fn forget_confirmations(&self) {
+        self.forget_unconfirmed();
+        confirmed_policy::forget(&self.resource.name);
+        // No exchange may be running.
+        let _ = fs::remove_file(running_file(&self.resource.name));
     }
 
-    fn awaits_confirmation(&self, drbd: &Drbd) -> bool {
+    /// What this node confirms to `peer`.
+    pub(crate) fn testimony_for(&self, peer: &str) -> Result<Testimony> {
+        self.with_evidence(|evidence| {
+            let connection = self.connection_of(evidence, peer);
+            connection.map_or_else(Testimony::default, |it| evidence.testimony_for(it))
+        })
+    }
+
+    fn connection_of<'a>(&'a self, evidence: &Evidence<'a>, peer: &str) -> Option<&'a Connection> {
+        let connections: Vec<_> = evidence.resource.connections.iter().collect();
+        let mut peers = at_the_end(&self.conf.others, &connections).into_iter();
+        peers.find(|(other, _)| other.name == peer)?.1
+    }
+
+    /// Without the policy or a quorum a takeover is refused anyway, and Pacemaker records outdated
+    /// nodes itself.
+    fn needs_confirmation(&self, drbd: &Drbd) -> bool {
+        confirms_resyncs(drbd)
+            && cib::managed(Path::new("/"), &self.resource.name, &self.name).is_none()
+    }
+
+    fn awaits_end_of_resync(&self, drbd: &Drbd) -> bool {
         self.markers(drbd)
             .iter()
-            .any(|m| m.side == ResyncSide::Target)
+            .any(|m| m.kind == MarkerKind::Target)
     }
 
     fn await_markers(&self, drbd: &Drbd, markers: &[Marker], grace: Duration) {
@@ -216,6 +384,10 @@ impl Node {
         }
     }
 
+    fn is_interrupted(&self) -> bool {
+        self.interrupted.load(Ordering::SeqCst)
+    }
+
     fn objects(&self, drbd: &Drbd) -> Vec<String> {
         markers::drbd_object_names(&self.resource.name, drbd.volumes.values().map(|v| v.minor))
     }
@@ -227,17 +399,28 @@ impl Node {
         )
     }
 
-    /// Repeats the report that DRBD 8.4 may have dropped, and asks by ssh, which a peer with 0.2.0
-    /// also answers.
-    fn escalate(&self, ask: AskPeer<'_>) -> bool {
-        // Tried again at the next call.
-        let _ = self.report_end_of_resync();
-        let Ok(Some(drbd)) = self.snapshot() else {
-            return false;
-        };
-        drbd.copies().any(|(peer, seen)| {
-            is_authority(&drbd, seen.role) && ask(&self.resource, &self.name, peer) == Some(true)
-        })
+    /// Repeats the report of a resync's end, which DRBD 8.4 may have dropped, and asks by ssh.
+    /// Errors are ignored, because the caller tries again.
+    fn escalate(&self, ask: AskPeer<'_>) {
+        // The markers must be older than the state which shows that their resyncs have ended.
+        let resyncs = self.with_evidence(|evidence| evidence.resync_markers());
+        let resyncs = resyncs.unwrap_or_default();
+        if !resyncs.is_empty() {
+            let _ = self.report_end_of_resync();
+        }
+        let _ = self.with_evidence(|evidence| {
+            for peer in self.resource.others(&self.name) {
+                if let Some(connection) = self.connection_of(evidence, peer)
+                    && evidence.is_complete(connection)
+                    && evidence.has_question_for(connection)
+                    && let Some(said) = ask(&self.resource, &self.name, peer)
+                    // A resync that has begun meanwhile may have withdrawn that testimony.
+                    && evidence.resync_markers().iter().all(|it| resyncs.contains(it))
+                {
+                    evidence.accept(connection, &said, &resyncs);
+                }
+            }
+        });
     }
 }
 

@@ -207,6 +207,10 @@ impl Node {
 
     /// Forgets the disks, when this node's replica is given up or left to other tools.
     pub(super) fn forget_disks(&self) -> Performed<()> {
+        self.tidy(|| {
+            self.generations().forget_arrival();
+            self.generations().forget_peers();
+        })?;
         if records(&self.state).is_empty() {
             return Ok(());
         }

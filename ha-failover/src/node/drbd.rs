@@ -286,6 +286,13 @@ pub(super) fn facts(resource: &drbd_nl::Resource, others: &[Other]) -> Drbd {
     drbd
 }
 
+/// The `shared-secret` that is in effect for a connection. It is empty if there is none.
+pub(super) fn shared_secret(connection: &Connection) -> &[u8] {
+    let secret = connection.options.as_ref();
+    let secret = secret.and_then(|options| options.shared_secret.as_ref());
+    secret.map_or(&[], |secret| secret.reveal().as_bytes())
+}
+
 fn number(device: &drbd_nl::Device) -> Option<u16> {
     let VolumeNumber(number) = device.volume;
     u16::try_from(number).ok()

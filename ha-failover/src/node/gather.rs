@@ -21,7 +21,7 @@ use super::idle_cache::IdleCache;
 use super::mounts::Mounts;
 use super::state_files::{minors_of, report_paths};
 use super::timed_call::OPERATION_DUMP_TIMEOUT;
-use super::{CURRENT_DIR, Node, SPLIT_BRAIN_DIR, adjust, conf, confirmation};
+use super::{CURRENT_DIR, Node, SPLIT_BRAIN_DIR, adjust, conf};
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::threads;
 use crate::model::facts::{
@@ -205,8 +205,7 @@ impl Node {
             }
         }
         if let Some(drbd) = &drbd {
-            let grace = quiet.map_or(Duration::ZERO, |_| confirmation::STATUS_GRACE);
-            facts.resync_unconfirmed = self.resync_unconfirmed(drbd, look, grace);
+            self.gather_confirmation(drbd, look, &mut facts);
             facts.volume_users =
                 self.volume_users(drbd, inside.as_ref().map(|i| &i.containers), look);
         }

@@ -49,7 +49,7 @@ pub(super) struct HostSnapshot {
     ledgers: Mutex<BTreeMap<String, std::result::Result<Ledger, Unseen>>>,
     /// What could not be read.
     pub(super) unseen: Vec<Unseen>,
-    begun: Instant,
+    pub(super) begun: Instant,
     holders: OnceLock<Option<Arc<holders::Look>>>,
 }
 

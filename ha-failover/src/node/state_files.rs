@@ -56,6 +56,9 @@ impl Node {
             return Ok(());
         };
         self.note_conf_if_running(facts);
+        self.note_policy(drbd);
+        // Without it, DRBD's helper only records no generations.
+        let _ = self.tidy(|| self.generations().publish(&self.resource.name));
         if drbd.connected() {
             for report in self.split_brain_reports() {
                 // It may not exist.

@@ -188,7 +188,7 @@ fn observe(cluster: &Cluster, mut nodes: Vec<Box<dyn Backend>>) -> Result<BTreeM
 }
 
 /// Whether another node waits to take over what this one serves. All are asked in parallel, because each may take long.
-fn peers_armed(parts: &mut BTreeMap<String, Part>) -> BTreeMap<String, Armed> {
+fn peers_armed(cluster: &Cluster, parts: &mut BTreeMap<String, Part>) -> BTreeMap<String, Armed> {
     let serves = |part: &Part| {
         let drbd = part.facts.drbd.as_ref();
         drbd.is_some_and(|d| d.role == Role::Primary)
@@ -198,7 +198,13 @@ fn peers_armed(parts: &mut BTreeMap<String, Part>) -> BTreeMap<String, Armed> {
         let asked: Vec<_> = served
             .map(|(name, part)| {
                 let node = &mut part.node;
-                (name, scope.spawn(move || node.peer_armed(None).0))
+                let ask = move || match node.peer_armed(None).0 {
+                    Armed::No(_) if cluster.waiting_peer(node.resource(), None).is_some() => {
+                        Armed::Yes
+                    }
+                    armed => armed,
+                };
+                (name, scope.spawn(ask))
             })
             .collect();
         let replies = asked.into_iter().map(|(name, asked)| {
@@ -226,7 +232,7 @@ fn plan_parts(
     let armed = if options.alone {
         BTreeMap::new()
     } else {
-        peers_armed(parts)
+        peers_armed(cluster, parts)
     };
     let looks: Vec<(&Facts, &Resource)> = resources
         .iter()

@@ -254,6 +254,16 @@ fn reply_to(
         PeerRequest::AcceptOverwrite { resource } => {
             cluster.node(&resource)?.accept_inconclusive()?
         }
+        PeerRequest::Confirm { resource, node } => {
+            send(&encode(&cluster.node(&resource)?.testimony_for(&node)?));
+        }
+        PeerRequest::Departure {
+            resource,
+            node,
+            generation,
+        } => cluster
+            .node(&resource)?
+            .record_departure(&node, generation)?,
         PeerRequest::SetUp if client.preflight => setup::tell(cluster, send)?,
         PeerRequest::SetUp => setup::tell(cluster, &|value| send(&with_old_codes(value.clone())))?,
         // Handled by the caller.

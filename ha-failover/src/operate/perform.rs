@@ -34,7 +34,11 @@ pub(super) fn complete_request(
     match &mut request {
         Request::Release { to, peer_armed, .. } if *peer_armed == Armed::NotAsked => {
             let (armed, waits) = node.peer_armed(to.as_deref());
-            *peer_armed = armed;
+            let waits = match armed {
+                Armed::Yes => waits,
+                _ => cluster.waiting_peer(resource, to.as_deref()),
+            };
+            *peer_armed = if waits.is_some() { Armed::Yes } else { armed };
             *to = to.take().or(waits);
         }
         Request::Takeover(takeover)
@@ -182,6 +186,12 @@ pub(super) fn perform(
             || (connects && facts.drbd.is_none());
         if reads_conf && outcome == Outcome::Done {
             node.note_conf_in_effect();
+        }
+        if *request == Request::Down
+            && outcome == Outcome::Done
+            && let Some(before) = &facts.drbd
+        {
+            cluster.report_departure(node, before);
         }
     }
     if settles && outcome == Outcome::Done {

@@ -699,9 +699,17 @@ impl Planner<'_> {
                  suspended I/O on {peer} since the link was lost"
                 ),
                 format!(
-                    "no acknowledged write is missing here, unless {peer} has another \
-                 policy, or its I/O was resumed with an attestation"
+                    "no acknowledged write is missing here, unless I/O on {peer} was resumed with an attestation"
                 ),
+            ),
+            Standing::Unknown(Doubt::Unfenced) if facts.policy_unconfirmed => self.add_error(
+                Code::FreshnessNotProved,
+                &name,
+                format!(
+                    "the replica on {node}: {last_current_text}; {peer} has not confirmed that it has \
+                     `fencing resource-and-stonith` too, and may have acknowledged writes after the link was lost"
+                ),
+                format!("restore {peer} if possible; otherwise {declare_current_command}"),
             ),
             Standing::Unknown(Doubt::Unfenced) => self.add_error(
                 Code::FreshnessNotProved,

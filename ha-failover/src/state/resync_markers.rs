@@ -5,35 +5,41 @@
 //! until the source confirms the end. Without it, the target could take over and lose the writes
 //! that the source acknowledged alone.
 //!
-//! All data is in the file's name, `OBJECT@SIDE@NONCE`. So a marker needs no free block, and the
+//! All data is in the file's name, `OBJECT@KIND@NONCE`. So a marker needs no free block, and the
 //! answer about one resync cannot remove the marker of the next. A new marker is created before the
 //! markers that it supersedes are removed, so that there is no moment without one.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use node_ops::files;
 
+use crate::secret::nonce;
+
 /// The runtime directory with the markers of unconfirmed resyncs.
 pub(crate) const UNCONFIRMED_RESYNC_DIR: &str = runtime_path!("unconfirmed");
 
-/// This node's part in a resync.
+/// What a marker waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ResyncSide {
+pub(crate) enum MarkerKind {
     /// This node received the resync, and needs the source's confirmation of its end.
     Target,
     /// This node sent the resync, and owes a confirmation to the peer with this address.
     Source(Option<IpAddr>),
+    /// DRBD's handler waits until the generation that a resync will overwrite has been read.
+    LookBeforeResync,
+    /// DRBD's handler waits until the generation of a lost peer has been read.
+    LookAfterLoss,
 }
 
 /// The file that marks a resync whose end the source has not yet confirmed to the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Marker {
     path: PathBuf,
-    pub(crate) side: ResyncSide,
+    pub(crate) kind: MarkerKind,
     /// A random number that distinguishes this resync from earlier and later resyncs.
     pub(crate) nonce: u128,
 }
@@ -46,36 +52,22 @@ pub(crate) fn drbd_object_names(resource: &str, minors: impl Iterator<Item = u32
 }
 
 impl Marker {
-    pub(crate) fn create_for_resync_target(dir: &Path, object: &str) -> io::Result<()> {
-        Self::create(dir, object, ResyncSide::Target)
-    }
-
-    pub(crate) fn create_for_resync_source(
-        dir: &Path,
-        object: &str,
-        peer: Option<IpAddr>,
-    ) -> io::Result<()> {
-        Self::create(dir, object, ResyncSide::Source(peer))
-    }
-
-    /// Creates a marker, then removes the earlier markers for the same object and side.
-    fn create(dir: &Path, object: &str, side: ResyncSide) -> io::Result<()> {
+    /// Creates a marker, then removes the earlier markers for the same object and kind.
+    pub(crate) fn create(dir: &Path, object: &str, kind: MarkerKind) -> io::Result<Self> {
         if object.contains('/') {
             return Err(io::Error::other(format!(
                 "{object:?} is not a minor or resource"
             )));
         }
         let earlier_markers = Self::list(dir, &[object.to_owned()]);
-        let mut nonce = [0; 16];
-        File::open("/dev/urandom")?.read_exact(&mut nonce)?;
-        let side_name = match side {
-            ResyncSide::Target => "target".to_owned(),
-            ResyncSide::Source(peer) => peer.map_or("source".to_owned(), |ip| ip.to_string()),
+        let nonce = nonce()?;
+        let kind_name = match kind {
+            MarkerKind::Target => "target".to_owned(),
+            MarkerKind::LookBeforeResync => "before-resync".to_owned(),
+            MarkerKind::LookAfterLoss => "after-loss".to_owned(),
+            MarkerKind::Source(peer) => peer.map_or("source".to_owned(), |ip| ip.to_string()),
         };
-        let path = dir.join(format!(
-            "{object}@{side_name}@{:032x}",
-            u128::from_ne_bytes(nonce)
-        ));
+        let path = dir.join(format!("{object}@{kind_name}@{nonce:032x}"));
         // The modification time `UNIX_EPOCH` means that no process has seen the resync's end yet.
         files::make_dirs(dir, files::PRIVATE_DIR)
             .and_then(|()| files::create_new(&path))
@@ -83,9 +75,9 @@ impl Marker {
             .set_modified(SystemTime::UNIX_EPOCH)?;
         earlier_markers
             .iter()
-            .filter(|m| m.side == side)
+            .filter(|m| m.kind == kind)
             .for_each(Marker::remove);
-        Ok(())
+        Ok(Marker { path, kind, nonce })
     }
 
     pub(crate) fn list(dir: &Path, objects: &[String]) -> Vec<Self> {
@@ -100,13 +92,15 @@ impl Marker {
     ) -> Vec<Self> {
         let parse_marker = |path: &PathBuf| {
             let mut parts = path.file_name()?.to_str()?.rsplitn(3, '@');
-            let (nonce, side, object) = (parts.next()?, parts.next()?, parts.next()?);
+            let (nonce, kind, object) = (parts.next()?, parts.next()?, parts.next()?);
             objects.iter().find(|wanted| *wanted == object)?;
             Some(Marker {
                 path: path.clone(),
-                side: match side {
-                    "target" => ResyncSide::Target,
-                    peer => ResyncSide::Source(peer.parse().ok()),
+                kind: match kind {
+                    "target" => MarkerKind::Target,
+                    "before-resync" => MarkerKind::LookBeforeResync,
+                    "after-loss" => MarkerKind::LookAfterLoss,
+                    peer => MarkerKind::Source(peer.parse().ok()),
                 },
                 nonce: u128::from_str_radix(nonce, 16).ok()?,
             })
@@ -131,6 +125,10 @@ impl Marker {
         Some(ended_at.elapsed().unwrap_or(Duration::MAX))
     }
 
+    pub(crate) fn exists(&self) -> bool {
+        self.path.exists()
+    }
+
     pub(crate) fn remove(&self) {
         // An error is ignored: another process may have removed the marker already, and a marker
         // that stays errs on the safe side, by refusing a takeover.
@@ -147,10 +145,10 @@ mod tests {
     fn late_confirmation_of_one_resync_keeps_the_marker_of_the_next_resync() {
         let dir = tempfile::tempdir().unwrap();
         let list = || Marker::list(dir.path(), &drbd_object_names("r0", [1].into_iter()));
-        Marker::create_for_resync_target(dir.path(), "minor-10").unwrap();
-        Marker::create_for_resync_target(dir.path(), "minor-1").unwrap();
+        Marker::create(dir.path(), "minor-10", MarkerKind::Target).unwrap();
+        Marker::create(dir.path(), "minor-1", MarkerKind::Target).unwrap();
         let [first] = list().try_into().unwrap();
-        Marker::create_for_resync_target(dir.path(), "minor-1").unwrap();
+        Marker::create(dir.path(), "minor-1", MarkerKind::Target).unwrap();
         first.remove();
         let [second] = list().try_into().unwrap();
         assert_ne!(first.nonce, second.nonce);
@@ -163,9 +161,9 @@ mod tests {
         );
 
         let peer = "fd00::2".parse().ok();
-        Marker::create_for_resync_source(dir.path(), "minor-1", peer).unwrap();
+        Marker::create(dir.path(), "minor-1", MarkerKind::Source(peer)).unwrap();
         assert!(list().contains(&second));
-        assert!(list().iter().any(|m| m.side == ResyncSide::Source(peer)));
-        assert!(Marker::create_for_resync_target(dir.path(), "../r0").is_err());
+        assert!(list().iter().any(|m| m.kind == MarkerKind::Source(peer)));
+        assert!(Marker::create(dir.path(), "../r0", MarkerKind::Target).is_err());
     }
 }

@@ -66,6 +66,23 @@ pub(crate) enum PeerRequest {
         /// Of this resource.
         resource: String,
     },
+    /// What it [confirms](crate::confirmation) to the client. Like `Departure`, it is only for
+    /// peers that announce [`Hello::confirmation`].
+    Confirm {
+        /// About this resource.
+        resource: String,
+        /// The client's name.
+        node: String,
+    },
+    /// The client has taken a resource down.
+    Departure {
+        /// This one.
+        resource: String,
+        /// The client's name.
+        node: String,
+        /// The Btrfs generation of the client's replica.
+        generation: u64,
+    },
     /// Cancels a running operation.
     Interrupt {
         /// The one on this resource; without a name, all of them.
@@ -93,6 +110,9 @@ pub(crate) struct Hello {
     /// It knows the preflight questions and the finding codes that came with them, unlike 0.2.0.
     #[serde(default)]
     pub(crate) preflight: bool,
+    /// It knows the requests `Confirm` and `Departure`, unlike 0.2.3.
+    #[serde(default)]
+    pub(crate) confirmation: bool,
 }
 
 impl Hello {
@@ -106,6 +126,7 @@ impl Hello {
             redacts: true,
             guest: None,
             preflight: true,
+            confirmation: true,
         }
     }
 

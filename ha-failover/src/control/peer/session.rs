@@ -41,6 +41,8 @@ pub struct Session {
     pub(crate) ahead: i64,
     /// See [`Hello::preflight`].
     pub(crate) has_preflight: bool,
+    /// See [`Hello::confirmation`].
+    pub(crate) has_confirmation: bool,
 }
 
 /// The sending half of a connection. Sessions may share it; it ends with the last of them.
@@ -130,6 +132,7 @@ impl Session {
             routes,
             ahead: 0,
             has_preflight: false,
+            has_confirmation: false,
             connection: Arc::new(Connection {
                 to: Mutex::new(line.to),
                 stderr,
@@ -153,6 +156,7 @@ impl Session {
         })?;
         hello.check_compatible(&session.node)?;
         session.has_preflight = hello.preflight;
+        session.has_confirmation = hello.confirmation;
         let clocks = hello.time.zip(Hello::of("").time);
         session.ahead = clocks.map_or(0, |(there, here)| there.saturating_sub(here));
         Ok(session)
@@ -175,6 +179,7 @@ impl Session {
             connection: Arc::clone(&self.connection),
             ahead: self.ahead,
             has_preflight: self.has_preflight,
+            has_confirmation: self.has_confirmation,
         }
     }
 

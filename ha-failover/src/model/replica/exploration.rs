@@ -220,6 +220,7 @@ impl World {
             refused_as_source: may_be_ahead && node.has_refused_to_be_sync_source(),
             was_current: node.was_current,
             peer_waits_for_fencing: true,
+            policy_unconfirmed: false,
         };
         standing_inputs.standing()
     }

@@ -12,7 +12,7 @@ use crate::base::error::Error;
 use crate::exec::world::{Done, Failure, World};
 use crate::model::evidence::FenceEvidence;
 use crate::model::facts::{Disk, Drbd, PeerFacts, Role};
-use crate::node::step::{MIN_TIMEOUT, Performed, Retry, failed};
+use crate::node::step::{MIN_TIMEOUT, Performed, Retry, error, failed};
 use crate::node::{Node, drbd};
 use crate::placement::listed;
 use crate::state::guards::GuardEvent;
@@ -85,6 +85,7 @@ impl Node {
             // be able to connect without its state directory.
             if self.observed()?.role != Role::Primary {
                 self.record_lead()?;
+                self.record_absent_peers();
             }
             let mut done = Done::already();
             for (n, connection) in connections.chunks(1).enumerate() {
@@ -122,6 +123,13 @@ impl Node {
 
     pub(super) fn connect_discarding(&self, deadline: Duration) -> Performed {
         self.update_guards(GuardEvent::WritesDiscarded)?;
+        self.record_arrival();
+        let records = self.generations();
+        self.tidy(|| {
+            records.forget_peers();
+            records.update_arrival(|arrival| arrival.is_discarded = true)
+        })?
+        .map_err(|e| error(&e))?;
         self.discards.store(true, Ordering::SeqCst);
         self.connect_begins();
         let operations = self.conf.connect(&self.family()?).map_err(failed)?;
@@ -153,7 +161,7 @@ impl Node {
 
     /// A node that is confirmed off is not asked: DRBD would wait for its answer until the ping
     /// timeout.
-    pub(super) fn disconnect(
+    pub(in crate::node) fn disconnect(
         &self,
         from: &[String],
         evidence: &[FenceEvidence],
@@ -301,7 +309,7 @@ impl Node {
     }
 
     /// Makes DRBD see the split brain: the victim knows nothing of the new generation.
-    pub(super) fn begin_generation(&self, seen: &Drbd, deadline: Duration) -> Performed {
+    pub(in crate::node) fn begin_generation(&self, seen: &Drbd, deadline: Duration) -> Performed {
         let operations = seen
             .volumes
             .values()
@@ -342,7 +350,7 @@ impl Node {
     ///
     /// It follows DRBD's events. Some counters change without an event, so they are also read again
     /// from time to time.
-    pub(super) fn watch<T>(
+    pub(in crate::node) fn watch<T>(
         &self,
         deadline: Duration,
         wanted: impl FnMut(Option<&Drbd>) -> Option<T>,

@@ -20,11 +20,13 @@ impl Node {
         Ok(Done::now())
     }
 
-    pub(super) fn record_seen(&self) -> Performed {
+    /// `also_answers` lets the peers ask this node for its confirmation.
+    pub(super) fn record_seen(&self, also_answers: bool) -> Performed {
         let facts = self.look().map_err(|e| error(&e))?;
         self.wanted()?;
         self.note(&facts).map_err(|e| error(&e))?;
         if let Some(drbd) = &facts.drbd {
+            self.exchange_confirmations(drbd, also_answers);
             self.await_confirmation(drbd);
             self.record_disks(drbd);
         }
@@ -39,7 +41,7 @@ impl Node {
 
     pub(super) fn record_peer_owns(&self, node: &str) -> Performed {
         self.record(|ledger| ownership::record_peer_owns(ledger, node))?;
-        self.record_seen()
+        self.record_seen(false)
     }
 
     pub(super) fn record_wiped(&self) -> Performed {
@@ -54,7 +56,7 @@ impl Node {
     pub(super) fn record_adopted(&self, helper_before: Option<&String>) -> Performed {
         self.verify_attached_disk(&self.observed()?)?;
         self.forget_resync()?;
-        self.tidy(|| self.forget_unconfirmed())?;
+        self.tidy(|| self.forget_confirmations())?;
         self.record(|ledger| {
             ledger.handed_back = false;
             ledger.received = None;
@@ -79,7 +81,10 @@ impl Node {
     /// also proves that the store is writable.
     pub(super) fn claim(&self, takeover: bool) -> Performed {
         self.ensure_mounted()?;
-        self.tidy(|| self.forget_unconfirmed())?;
+        self.tidy(|| {
+            self.forget_unconfirmed();
+            self.generations().forget_arrival();
+        })?;
         let mount = &self.resource.mount;
         let old = OwnerRecord::read_unless_damaged(mount).map_err(|e| error(&e))?;
         let mut ledger = self.state.ledger().map_err(|e| error(&e))?;

@@ -71,6 +71,9 @@ impl Node {
         let done = self.run_all(&operations, deadline)?;
         // The links that a minor's previous resource has left are replaced only once the minor exists.
         self.publish_guards()?;
+        if !done.already {
+            self.record_arrival();
+        }
         Ok(done)
     }
 
@@ -108,7 +111,7 @@ impl Node {
         // An unreadable ledger does not prevent this, and is not overwritten.
         if self.state.ledger().is_ok() {
             self.record(Ledger::forget_data_was_current)?;
-            self.tidy(|| self.forget_unconfirmed())?;
+            self.tidy(|| self.forget_confirmations())?;
         }
         if let Some(drbd) = &before {
             self.record_disks(drbd);

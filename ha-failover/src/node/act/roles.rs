@@ -27,12 +27,23 @@ const SS_PRIMARY_NOP: i32 = -7;
 const SS_NO_UP_TO_DATE_DISK: i32 = -2;
 
 impl Node {
+    /// Like [`Node::promote`], but first hears what the peers know of this replica, and afterwards
+    /// tells them if this node has given up its fencing policy.
+    pub(super) fn promote_with_peers(&self, deadline: Duration) -> Performed {
+        let seen = self.observed()?;
+        self.verify_not_older(&seen)?;
+        let done = self.promote(&seen, deadline)?;
+        if self.owes_withdrawal(&seen) {
+            self.withdraw_policy(deadline, || Ok(Done::already()))?;
+        }
+        Ok(done)
+    }
+
     /// Becomes Primary with the consent of all nodes that have a copy: they are connected before
     /// and after. A damaged node cannot stay connected to a peer that needs a resync; there the handshake is the consent.
-    pub(super) fn promote(&self, deadline: Duration) -> Performed {
-        let seen = self.observed()?;
+    fn promote(&self, seen: &Drbd, deadline: Duration) -> Performed {
         if seen.role == Role::Primary {
-            return self.promote_remaining_volumes(&seen, deadline);
+            return self.promote_remaining_volumes(seen, deadline);
         }
         let mut retry = Retry::within(deadline);
         let mut outdated = Vec::new();
@@ -122,6 +133,7 @@ impl Node {
         }
         self.consent(&seen, off, "any more")?;
         self.verify_attached_disk(&seen)?;
+        self.record_lost_peers(&seen, off);
         let ledger = self.ledger().map_err(|e| error(&e))?;
         let looks_ahead_afterwards =
             ledger.owner.as_ref() == Some(&self.name) && !seen.has_own_generation();
@@ -391,13 +403,15 @@ impl Node {
     }
 
     pub(super) fn await_peer_secondary(&self, peer: &str, deadline: Duration) -> Performed {
+        self.verify_not_older(&self.observed()?)?;
         // The peer asks before it releases. If no address can be bound, it is told that nothing waits here.
         let mut paths = self.paths();
         paths.retain(|p| p.node == peer);
-        let theirs: Vec<_> = paths.iter().map(|p| p.theirs.ip()).collect();
         let _answers: Vec<_> = paths
             .iter()
-            .filter_map(|p| Answers::begin(p.ours, &self.resource.name, &theirs).ok())
+            .filter_map(|p| {
+                Answers::begin(p.ours, &self.resource.name, self.armed_channels(&paths)).ok()
+            })
             .collect();
         let limit = Retry::within(deadline);
         let seen = loop {

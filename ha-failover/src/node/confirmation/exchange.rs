@@ -1,31 +1,46 @@
-//! The question and its answer, by UDP between the two addresses and ports of a DRBD connection.
+//! The detached helper's loop: it asks the peers, answers them, and acts on their answers.
 //!
-//! All state is in the markers, so it does not matter which of several processes receives a
-//! datagram. The random nonce keeps anyone who cannot read the replication traffic from forging an
-//! answer.
+//! One process for each resource does that. A new one replaces the previous one, and continues
+//! from the markers and records, so an event never has to find a running process. The process ends
+//! when neither this node nor a peer has a question.
 
-use std::collections::BTreeMap;
-use std::net::{SocketAddr, UdpSocket};
-use std::os::fd::AsFd;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process;
 use std::time::{Duration, Instant};
 
-use drbd_nl::{Connection, ConnectionState, DiskState, ReplicationState};
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use bounded_read::Limit;
+use drbd_nl::{Connection, ConnectionState, InvalidateOptions, Operation};
+use node_ops::files;
 
-use super::{is_authority, waits_for_peers};
+use super::testimony::{
+    Evidence, Testimony, confirms_resyncs, is_diskless, is_up_to_date, node_id, resync_is_over,
+};
+use super::wire::{Message, Wire, ends};
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::files::make_dirs;
 use crate::base::runtime;
-use crate::model::facts::{Disk, Role};
-use crate::node::armed::bind_shared;
-use crate::node::drbd::{facts, role};
+use crate::model::facts::Role;
+use crate::node::drbd::role;
 use crate::node::timed_call::OPERATION_DUMP_TIMEOUT;
-use crate::state::resync_markers::{Marker, ResyncSide, UNCONFIRMED_RESYNC_DIR, drbd_object_names};
+use crate::secret::nonce;
+use crate::state::confirmed_policy;
+use crate::state::generations::Generations;
+use crate::state::guards::{GuardEvent, GuardFiles};
+use crate::state::resync_markers::{Marker, MarkerKind, UNCONFIRMED_RESYNC_DIR, drbd_object_names};
 
-/// The shortest and the longest time between two rounds.
+/// Has a file for each resource with a running exchange, which holds that exchange's process ID.
+const RUNNING_DIR: &str = runtime_path!("exchanges");
+
+/// The shortest and the longest time between two questions.
 const PAUSE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
-/// A source stops listening after this time without a lost connection.
+/// A node without a question stops listening when the replicas have been in sync for this long.
 const LISTEN_FOR: Duration = Duration::from_secs(120);
-/// The most datagrams that one round takes from a socket.
-const BATCH: usize = 64;
+/// How long a process stays after the last question, for a peer whose process was just replaced.
+const LINGER: Duration = Duration::from_secs(1);
+/// How long a resync from a Secondary is held up for the generation of its source.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The least pause after a dump of DRBD's state that `took` so long. Each dump covers all resources,
 /// so many exchanges at once would otherwise starve DRBD's connections. With few resources, a slow
@@ -35,256 +50,404 @@ fn backoff(took: Duration, resources: usize) -> Duration {
     (took * 20).min(limit)
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Message {
-    /// Would you suspend I/O if you lost me now?
-    Question(u128),
-    Yes(u128),
-    /// I have no open question.
-    Finished,
+/// The file that exists while an exchange about `resource` runs.
+pub(super) fn running_file(resource: &str) -> PathBuf {
+    runtime::resolve(RUNNING_DIR).join(resource)
 }
 
-impl Message {
-    const PREFIX: &str = "ha-failover 1 resync ";
-
-    fn encode(self) -> String {
-        let prefix = Self::PREFIX;
-        match self {
-            Message::Question(nonce) => format!("{prefix}confirm? {nonce:032x}"),
-            Message::Yes(nonce) => format!("{prefix}confirmed {nonce:032x}"),
-            Message::Finished => format!("{prefix}finished"),
-        }
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let text = str::from_utf8(bytes).ok()?.strip_prefix(Self::PREFIX)?;
-        let nonce = |hex| u128::from_str_radix(hex, 16).ok();
-        match text.split_once(' ') {
-            Some(("confirm?", hex)) => nonce(hex).map(Message::Question),
-            Some(("confirmed", hex)) => nonce(hex).map(Message::Yes),
-            _ => (text == "finished").then_some(Message::Finished),
-        }
-    }
+fn running_process(resource: &str) -> Option<u32> {
+    let text = bounded_read::read_to_string(running_file(resource), Limit::STATE);
+    text.ok()?.parse().ok()
 }
 
-/// The local and the remote end of a path.
-type Ends = (SocketAddr, SocketAddr);
+pub(crate) fn is_running(resource: &str) -> bool {
+    running_process(resource).is_some_and(|pid| Path::new(&format!("/proc/{pid}")).exists())
+}
 
 pub(super) enum Progress {
     Done,
     Waiting,
-    /// The resyncs of these markers have ended here, and the peer was asked about them.
-    Unanswered(Vec<Marker>),
+    /// The replica is complete, and a peer has not confirmed that. `by_udp` tells whether it could
+    /// be asked that way.
+    Unanswered {
+        by_udp: bool,
+    },
+}
+
+/// What this process has heard from one peer.
+#[derive(Default)]
+struct Peer {
+    /// The nonces of its latest questions, which the next round answers.
+    questions: Vec<u128>,
+    last_question: Option<u128>,
+    seen: BTreeSet<u128>,
+    testimony: Option<Testimony>,
+    is_satisfied: bool,
+    /// It has been told, in reply to `last_question`, that this node is satisfied too.
+    has_last_word: bool,
 }
 
 pub(super) struct Exchange {
     drbd: drbd_nl::Drbd,
     resource: String,
     objects: Vec<String>,
-    /// The markers that existed at the start. Later ones get a process of their own.
-    own: Vec<Marker>,
-    sockets: BTreeMap<Ends, UdpSocket>,
-    connected_since: Instant,
+    generations: Option<Generations>,
+    nonce: u128,
+    wire: Wire,
+    peers: BTreeMap<u32, Peer>,
+    begun: Instant,
+    in_sync_since: Instant,
+    idle_since: Option<Instant>,
+    next_question: Instant,
     pause: Duration,
+    /// A resync to this node has begun or ended since the exchange began.
+    pub(super) has_received_resync: bool,
+}
+
+fn unreadable(error: drbd_nl::Error) -> Error {
+    Error::new(ErrorKind::Observe, "DRBD's state cannot be read").caused_by(error)
 }
 
 impl Exchange {
-    /// Prepares the exchange for a minor or resource; `None` if the kernel does not have it.
-    pub(super) fn about(object: &str) -> drbd_nl::Result<Option<Self>> {
-        let drbd = drbd_nl::Drbd::open()?;
-        let state = drbd.snapshot(OPERATION_DUMP_TIMEOUT)?;
+    /// Takes over the exchange for a minor or resource; `None` if the kernel does not have it.
+    pub(super) fn about(object: &str) -> Result<Option<Self>> {
+        let drbd = drbd_nl::Drbd::open().map_err(unreadable)?;
+        let state = drbd.snapshot(OPERATION_DUMP_TIMEOUT).map_err(unreadable)?;
         let found = state.resources.iter().find_map(|resource| {
             let name = resource.name.to_string();
             let objects = drbd_object_names(&name, resource.devices.iter().map(|d| d.minor.0));
-            objects
-                .iter()
-                .any(|o| o == object)
-                .then_some((name, objects))
+            let is_meant = objects.iter().any(|o| o == object);
+            is_meant.then_some((resource, name, objects))
         });
-        Ok(found.map(|(resource, objects)| Exchange {
-            own: Marker::list(&runtime::resolve(UNCONFIRMED_RESYNC_DIR), &objects),
+        let Some((resource, name, objects)) = found else {
+            return Ok(None);
+        };
+        let nonce = nonce().map_err(|e| Error::io(ErrorKind::Observe, "no nonce", e))?;
+        make_dirs(&runtime::resolve(RUNNING_DIR))?;
+        files::replace(&running_file(&name), process::id().to_string().as_bytes())
+            .map_err(|e| Error::host(ErrorKind::State, e))?;
+        let now = Instant::now();
+        let exchange = Exchange {
+            generations: Generations::find(&name),
             drbd,
-            resource,
+            resource: name,
             objects,
-            sockets: BTreeMap::new(),
-            connected_since: Instant::now(),
+            nonce,
+            wire: Wire::default(),
+            peers: BTreeMap::new(),
+            begun: now,
+            in_sync_since: now,
+            idle_since: None,
+            next_question: now,
             pause: PAUSE[0],
-        }))
+            has_received_resync: false,
+        };
+        exchange.look_after_loss(&Evidence::new(resource, exchange.generations.as_ref()));
+        Ok(Some(exchange))
     }
 
     pub(super) fn resource(&self) -> &str {
         &self.resource
     }
 
-    pub(super) fn is_target(&self) -> bool {
-        self.own.iter().any(|m| m.side == ResyncSide::Target)
-    }
-
-    /// Handles what has arrived, asks what is open, and waits a moment for more.
-    pub(super) fn round(&mut self) -> drbd_nl::Result<Progress> {
-        // In this order: the state must be newer than each question that is answered and each marker asked about.
-        let received = self.receive();
-        let markers = self.markers();
-        let begun = Instant::now();
-        let state = self.drbd.snapshot(OPERATION_DUMP_TIMEOUT)?;
-        let backoff = backoff(begun.elapsed(), state.resources.len());
-        let Some(resource) = state.resource(&self.resource) else {
-            self.own.iter().for_each(Marker::remove);
-            return Ok(Progress::Done);
-        };
-        let drbd = facts(resource, &[]);
-        if !drbd.connected() {
-            self.connected_since = Instant::now();
-        }
-        let obsolete = |marker: &&Marker| match marker.side {
-            _ if drbd.fencing.is_some() && !drbd.freezes() => true,
-            ResyncSide::Target => drbd.role == Role::Primary,
-            ResyncSide::Source(_) => self.connected_since.elapsed() > LISTEN_FOR,
-        };
-        self.own.iter().filter(obsolete).for_each(Marker::remove);
-
-        let mut open: Vec<_> = markers
-            .iter()
-            .filter(|m| m.side == ResyncSide::Target)
-            .cloned()
-            .collect();
-        let mut asked = false;
-        for connection in &resource.connections {
-            let counts = is_authority(&drbd, role(connection.peer_role));
-            let asks = counts && drbd.all_disks(Disk::UpToDate) && resync_is_over(connection);
-            for ends in paths(connection) {
-                for (_, message) in received.iter().filter(|(at, _)| *at == ends) {
-                    match *message {
-                        Message::Question(nonce)
-                            if waits_for_peers(&drbd) && is_up_to_date(connection) =>
-                        {
-                            self.send(ends, Message::Yes(nonce));
-                        }
-                        // Only a peer whose answer counts was given the nonce.
-                        Message::Yes(nonce) => {
-                            open.extract_if(.., |m| m.nonce == nonce)
-                                .for_each(|m| m.remove());
-                        }
-                        Message::Finished if is_up_to_date(connection) => {
-                            markers
-                                .iter()
-                                .filter(|m| is_owed_to(m, connection))
-                                .for_each(Marker::remove);
-                        }
-                        Message::Question(_) | Message::Finished => {}
-                    }
-                }
-                self.listen(ends);
-                for marker in open.iter().filter(|_| asks) {
-                    self.send(ends, Message::Question(marker.nonce));
-                    asked = true;
-                }
-            }
-        }
-
-        let left = self.markers();
-        if self.is_target() && left.iter().all(|m| m.side != ResyncSide::Target) {
-            self.sockets
-                .keys()
-                .for_each(|ends| self.send(*ends, Message::Finished));
-            return Ok(Progress::Done);
-        }
-        if !left.iter().any(|m| self.own.contains(m)) {
-            return Ok(Progress::Done);
-        }
-        self.wait(self.pause.max(backoff));
-        Ok(if asked {
-            Progress::Unanswered(open)
-        } else {
-            Progress::Waiting
-        })
+    fn is_replaced(&self) -> bool {
+        running_process(&self.resource) != Some(process::id())
     }
 
     fn markers(&self) -> Vec<Marker> {
         Marker::list(&runtime::resolve(UNCONFIRMED_RESYNC_DIR), &self.objects)
     }
 
-    /// Opens the socket of a path. After a failure, the next round tries again.
-    fn listen(&mut self, (local, remote): Ends) {
-        if !self.sockets.contains_key(&(local, remote))
-            && let Ok(socket) = bind_shared(local)
-            && socket.connect(remote).is_ok()
-        {
-            self.sockets.insert((local, remote), socket);
+    /// Records the generation that a lost peer has, while I/O is still suspended.
+    fn look_after_loss(&self, before: &Evidence<'_>) {
+        let mut requests = self.markers();
+        requests.retain(|marker| marker.kind == MarkerKind::LookAfterLoss);
+        let look = || {
+            let superblock = before.superblock()?;
+            let state = self.drbd.snapshot(OPERATION_DUMP_TIMEOUT).ok()?;
+            let after = Evidence::new(state.resource(&self.resource)?, before.generations);
+            Some(after.generations_of_absent_peers(superblock))
+        };
+        let known = (!before.drbd.connected()).then(look).flatten();
+        // The handler does not wait for the state directory.
+        requests.iter().for_each(Marker::remove);
+        if let Some((records, known)) = before.generations.zip(known) {
+            // Without the record, only the comparison is missed.
+            let _ = records.record_peers(known);
         }
     }
 
-    fn send(&self, ends: Ends, message: Message) {
-        if let Some(socket) = self.sockets.get(&ends) {
-            // Questions are repeated.
-            let _ = socket.send(message.encode().as_bytes());
+    /// Records the generation that a resync is about to overwrite. If the source has returned with a
+    /// lower one, it was reverted while it was Primary, and this replica is recorded as ahead, so
+    /// that the handler refuses the resync. Returns whether the handler may go on.
+    fn look_before_resync(&mut self, evidence: &Evidence<'_>) -> bool {
+        confirmed_policy::forget(&self.resource);
+        if evidence.is_copied_in_full() {
+            self.generations
+                .iter()
+                .for_each(Generations::forget_arrival);
+            return true;
+        }
+        let Some((records, superblock)) = evidence.generations.zip(evidence.superblock()) else {
+            return true;
+        };
+        let _ = records.record_arrival(superblock.generation);
+        let is_discarded = evidence.arrival().is_some_and(|it| it.is_discarded);
+        if is_discarded || evidence.drbd.primary_peer().is_some() {
+            return true;
+        }
+        let connections = evidence.resource.connections.iter();
+        let mut sources = connections.filter(|it| is_connected(it) && !resync_is_over(it));
+        sources.all(|source| {
+            let id = node_id(source);
+            let Some(said) = self.peers.get(&id).and_then(|peer| peer.testimony) else {
+                return !self.wire.reaches(id) || self.begun.elapsed() > SOURCE_TIMEOUT;
+            };
+            if said
+                .arrived_with
+                .is_some_and(|it| it < superblock.generation)
+            {
+                let guards = GuardFiles {
+                    state_dir: records.state_dir.clone(),
+                    drbd_names: self.objects.clone(),
+                    peer: None,
+                };
+                // The links in the runtime directory suffice for the refusal.
+                let _ = guards.apply(GuardEvent::UnreplicatedWrites);
+                let _ = records.record_peers([(id, superblock.generation)]);
+                // The source must hear that now, because the refusal ends the connection.
+                let peer = self.peers.entry(id).or_default();
+                peer.questions.extend(peer.last_question);
+            }
+            true
+        })
+    }
+
+    /// Handles what has arrived, asks what is open, and waits a moment for more.
+    pub(super) fn round(&mut self) -> Result<Progress> {
+        if self.is_replaced() {
+            return Ok(Progress::Done);
+        }
+        // In this order: the state must be newer than each question that is answered and each marker asked about.
+        let received = self.wire.receive();
+        let markers = self.markers();
+        let begun = Instant::now();
+        let state = self.drbd.snapshot(OPERATION_DUMP_TIMEOUT);
+        let state = state.map_err(unreadable)?;
+        let backoff = backoff(begun.elapsed(), state.resources.len());
+        let Some(resource) = state.resource(&self.resource) else {
+            markers.iter().for_each(Marker::remove);
+            return Ok(self.finish());
+        };
+        let generations = self.generations.clone();
+        let evidence = Evidence::new(resource, generations.as_ref());
+        let of_kind = |kind| markers.iter().filter(move |it| it.kind == kind).cloned();
+        let resyncs: Vec<_> = of_kind(MarkerKind::Target).collect();
+        self.note_following(&evidence, &resyncs);
+        for connection in &resource.connections {
+            self.wire.open(&self.resource, connection);
+            let from_peer = received.iter().filter(|(id, _)| *id == node_id(connection));
+            for (_, message) in from_peer {
+                self.hear(&evidence, connection, message, &resyncs);
+            }
+        }
+        for request in of_kind(MarkerKind::LookBeforeResync) {
+            if self.look_before_resync(&evidence) {
+                request.remove();
+            }
+        }
+        self.invalidate_older_replica(&evidence);
+
+        let is_due = Instant::now() >= self.next_question;
+        if is_due {
+            self.next_question = Instant::now() + self.pause.max(backoff);
+            self.pause = (self.pause * 5 / 4).min(PAUSE[1]);
+        }
+        for connection in &resource.connections {
+            self.speak(&evidence, connection, &resyncs, is_due);
+        }
+        let progress = self.progress(&evidence, &markers);
+        if !matches!(progress, Progress::Done) {
+            let left = self.next_question.saturating_duration_since(Instant::now());
+            self.wire.wait(left);
+        }
+        Ok(progress)
+    }
+
+    /// Updates the records once DRBD writes a peer's data to this replica.
+    fn note_following(&mut self, evidence: &Evidence<'_>, resyncs: &[Marker]) {
+        let drbd = &evidence.drbd;
+        if let Some(records) = evidence.generations {
+            if !resyncs.is_empty() && !self.has_received_resync {
+                records.forget_peers();
+            }
+            if !resyncs.is_empty() || drbd.primary_peer().is_some() {
+                let _ = records.update_arrival(|arrival| arrival.has_followed_peer = true);
+            }
+        }
+        self.has_received_resync |= !resyncs.is_empty();
+        if drbd.role == Role::Primary || (drbd.fencing.is_some() && !confirms_resyncs(drbd)) {
+            resyncs.iter().for_each(Marker::remove);
         }
     }
 
-    fn receive(&self) -> Vec<(Ends, Message)> {
-        let mut all = Vec::new();
-        let mut buffer = [0; 128];
-        for (ends, socket) in &self.sockets {
-            for _ in 0..BATCH {
-                match socket.recv(&mut buffer) {
-                    Ok(n) => all.extend(Message::decode(&buffer[..n]).map(|m| (*ends, m))),
-                    Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => break,
-                    // The ICMP error for an earlier datagram.
-                    Err(_) => {}
+    fn hear(
+        &mut self,
+        evidence: &Evidence<'_>,
+        connection: &Connection,
+        message: &Message,
+        resyncs: &[Marker],
+    ) {
+        let peer = self.peers.entry(node_id(connection)).or_default();
+        match *message {
+            Message::Question(nonce) => peer.questions.push(nonce),
+            Message::Answer {
+                nonce,
+                testimony,
+                is_satisfied,
+            } => {
+                // A marker's nonce is sent only after the end of its resync.
+                let about = resyncs.iter().find(|marker| marker.nonce == nonce);
+                if nonce == self.nonce || about.is_some() {
+                    (peer.testimony, peer.is_satisfied) = (Some(testimony), is_satisfied);
+                    let about = Vec::from_iter(about.cloned());
+                    evidence.accept(connection, &testimony, &about);
                 }
             }
         }
-        all
     }
 
-    fn wait(&mut self, pause: Duration) {
-        let sockets = self.sockets.values();
-        let mut fds: Vec<_> = sockets
-            .map(|s| PollFd::new(s.as_fd(), PollFlags::POLLIN))
-            .collect();
-        let begun = Instant::now();
-        let _ = poll(
-            &mut fds,
-            PollTimeout::try_from(pause).unwrap_or(PollTimeout::MAX),
-        );
-        // An ICMP error ends the poll at once.
-        if !fds
-            .iter()
-            .any(|fd| fd.revents().is_some_and(|e| e.contains(PollFlags::POLLIN)))
-        {
-            std::thread::sleep(pause.saturating_sub(begun.elapsed()));
+    /// Asks a peer if that `is_due`, and answers its questions.
+    fn speak(
+        &mut self,
+        evidence: &Evidence<'_>,
+        connection: &Connection,
+        resyncs: &[Marker],
+        is_due: bool,
+    ) {
+        let id = node_id(connection);
+        let peer = self.peers.entry(id).or_default();
+        let mut questions = std::mem::take(&mut peer.questions);
+        // A new nonce shows that a process there has begun to listen.
+        let is_new = questions.last().is_some_and(|it| peer.seen.insert(*it));
+        if (is_due || is_new) && is_connected(connection) {
+            if evidence.is_authority(connection) && evidence.is_complete(connection) {
+                for marker in resyncs {
+                    self.wire.send(id, &Message::Question(marker.nonce));
+                }
+            }
+            self.wire.send(id, &Message::Question(self.nonce));
         }
-        self.pause = (self.pause * 5 / 4).min(PAUSE[1]);
+        let is_satisfied = peer.testimony.is_some()
+            && evidence.is_complete(connection)
+            && !evidence.has_question_for(connection);
+        peer.last_question = questions.last().copied().or(peer.last_question);
+        // The last word is sent unasked, because the peer waits for it.
+        if is_satisfied && !peer.has_last_word && questions.is_empty() {
+            questions.extend(peer.last_question);
+        }
+        peer.has_last_word = is_satisfied && (peer.has_last_word || !questions.is_empty());
+        for nonce in questions {
+            let answer = Message::Answer {
+                nonce,
+                testimony: evidence.testimony_for(connection),
+                is_satisfied,
+            };
+            self.wire.send(id, &answer);
+        }
+    }
+
+    /// Starts a full resync of a replica that a peer has found to be older. DRBD refuses that until
+    /// its own partial resync has ended, so an error only means that the next round tries again.
+    fn invalidate_older_replica(&self, evidence: &Evidence<'_>) {
+        let mut connections = evidence.resource.connections.iter();
+        let has_source = connections
+            .any(|it| evidence.is_authority(it) && evidence.is_complete(it) && is_up_to_date(it));
+        let is_older = evidence.arrival().is_some_and(|arrival| arrival.is_older);
+        let may_invalidate = is_older && has_source && evidence.drbd.role != Role::Primary;
+        let Some(records) = evidence.generations.filter(|_| may_invalidate) else {
+            return;
+        };
+        let mut devices = evidence.resource.devices.iter();
+        let are_invalidated = devices.all(|device| {
+            let operation = Operation::Invalidate {
+                minor: device.minor,
+                options: InvalidateOptions::new(),
+            };
+            let outcome = self.drbd.run(&operation, OPERATION_DUMP_TIMEOUT);
+            outcome.is_ok_and(|outcome| outcome.done().is_ok())
+        });
+        if are_invalidated {
+            records.forget_arrival();
+        }
+    }
+
+    fn progress(&mut self, evidence: &Evidence<'_>, markers: &[Marker]) -> Progress {
+        let (drbd, connections) = (&evidence.drbd, &evidence.resource.connections);
+        let replicas = || {
+            let connected = connections.iter().filter(|it| is_connected(it));
+            connected.filter(|it| !is_diskless(it) || role(it.peer_role) == Role::Primary)
+        };
+        let is_alone = replicas().next().is_none();
+        if is_alone || !replicas().all(resync_is_over) {
+            self.in_sync_since = Instant::now();
+        }
+        let has_listened = self.in_sync_since.elapsed() > LISTEN_FOR;
+        let is_served = |connection: &Connection| {
+            let peer = self.peers.get(&node_id(connection));
+            let is_satisfied = peer.is_some_and(|peer| peer.is_satisfied);
+            let is_steady = resync_is_over(connection);
+            has_listened
+                || !self.wire.reaches(node_id(connection))
+                || (is_satisfied && is_steady && evidence.is_complete(connection))
+        };
+        for connection in replicas().filter(|it| is_up_to_date(it) && is_served(it)) {
+            let owed = markers.iter().filter(|it| is_owed_to(it, connection));
+            owed.for_each(Marker::remove);
+        }
+        let asked = replicas().find(|it| evidence.has_question_for(it));
+        if let Some(connection) = asked.filter(|it| evidence.is_complete(it)) {
+            let by_udp = self.wire.reaches(node_id(connection));
+            return Progress::Unanswered { by_udp };
+        }
+        // A peer that needs no resync returns without any handler being called, so this process
+        // must still be there.
+        let expects_peer = drbd.peers.values().any(|peer| {
+            let needs_resync = peer.volumes.values().any(|it| it.lacks_generation);
+            !peer.connected() && !peer.given_up() && !needs_resync
+        });
+        let has_question = evidence.arrival().is_some() || !evidence.resync_markers().is_empty();
+        let must_stay = (expects_peer && (is_alone || drbd.suspended_for_fencing))
+            || (has_question && drbd.role != Role::Primary);
+        if must_stay || asked.is_some() || !replicas().all(is_served) {
+            self.idle_since = None;
+            return Progress::Waiting;
+        }
+        if self.idle_since.get_or_insert_with(Instant::now).elapsed() < LINGER {
+            return Progress::Waiting;
+        }
+        let owed = markers.iter();
+        owed.filter(|it| matches!(it.kind, MarkerKind::Source(_)))
+            .for_each(Marker::remove);
+        self.finish()
+    }
+
+    fn finish(&self) -> Progress {
+        if !self.is_replaced() {
+            // A file that stays names a process that has ended.
+            let _ = fs::remove_file(running_file(&self.resource));
+        }
+        Progress::Done
     }
 }
 
-fn paths(connection: &Connection) -> impl Iterator<Item = Ends> {
-    let pairs = connection.paths.iter().map(|path| &path.addresses);
-    pairs.filter_map(|pair| pair.local.socket_addr().zip(pair.remote.socket_addr()))
+fn is_connected(connection: &Connection) -> bool {
+    connection.state == ConnectionState::Connected
 }
 
 fn is_owed_to(marker: &Marker, connection: &Connection) -> bool {
-    let is_peer = |ip| paths(connection).any(|(_, remote)| remote.ip() == ip);
-    matches!(marker.side, ResyncSide::Source(peer) if peer.is_none_or(is_peer))
-}
-
-/// Whether this node's kernel takes all disks of a peer for UpToDate, and so would fence it.
-fn is_up_to_date(connection: &Connection) -> bool {
-    all_volumes(connection, |v| v.peer_disk_state == DiskState::UpToDate)
-}
-
-fn resync_is_over(connection: &Connection) -> bool {
-    use ReplicationState::{Established, VerifyS, VerifyT};
-    all_volumes(connection, |v| {
-        matches!(v.replication, Established | VerifyS | VerifyT)
-    })
-}
-
-fn all_volumes(connection: &Connection, holds: impl Fn(&drbd_nl::PeerDevice) -> bool) -> bool {
-    let volumes = &connection.peer_devices;
-    connection.state == ConnectionState::Connected
-        && !volumes.is_empty()
-        && volumes.iter().all(holds)
+    let is_peer = |ip| ends(connection).any(|(_, remote)| remote.ip() == ip);
+    matches!(marker.kind, MarkerKind::Source(peer) if peer.is_none_or(is_peer))
 }
 
 #[cfg(test)]
@@ -297,24 +460,5 @@ mod tests {
         assert_eq!(backoff(slow, 1), Duration::from_millis(500));
         assert_eq!(backoff(slow, 100), Duration::from_secs(10));
         assert_eq!(backoff(slow / 100, 100), Duration::from_millis(200));
-    }
-
-    #[test]
-    fn truncated_message_never_decodes_as_the_original() {
-        for message in [
-            Message::Question(u128::MAX),
-            Message::Yes(7),
-            Message::Finished,
-        ] {
-            let bytes = message.encode().into_bytes();
-            assert_eq!(Message::decode(&bytes), Some(message));
-            for cut in 0..bytes.len() {
-                assert_ne!(Message::decode(&bytes[..cut]), Some(message));
-            }
-        }
-        assert_eq!(
-            Message::decode(b"ha-failover 1 resync confirmed \xff"),
-            None
-        );
     }
 }

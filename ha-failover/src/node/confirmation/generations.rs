@@ -1,0 +1,104 @@
+//! The points at which commands record [Btrfs generations](crate::state::generations).
+
+use super::testimony::{Evidence, node_id};
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::threads;
+use crate::model::facts::{Disk, Drbd, Role};
+use crate::node::Node;
+use crate::state::generations::{Generations, Superblock};
+
+impl Node {
+    pub(in crate::node) fn generations(&self) -> Generations {
+        Generations {
+            state_dir: self.state.path().to_owned(),
+            volume: self.resource.volume,
+        }
+    }
+
+    fn superblock(&self) -> Option<Superblock> {
+        Superblock::read(&self.conf.facts.volumes.get(&self.resource.volume)?.disk)
+    }
+
+    /// Records the generation of a replica that has just been attached, and the generations that the
+    /// peers must have. An unusable state directory must not keep a replica from connecting, and
+    /// `status` reports it, so errors are ignored.
+    pub(in crate::node) fn record_arrival(&self) {
+        let records = self.generations();
+        let _ = self.tidy(|| records.publish(&self.resource.name));
+        let _ = self.with_evidence(|evidence| {
+            if let Some(superblock) = evidence.superblock()
+                && evidence.drbd.role != Role::Primary
+            {
+                let _ = self.tidy(|| records.record_arrival(superblock.generation));
+            }
+        });
+    }
+
+    /// Before the first connect of an attached replica, records the generations that the peers must
+    /// have.
+    pub(in crate::node) fn record_absent_peers(&self) {
+        let records = self.generations();
+        // DRBD 8.4 does not report the protocol before it connects.
+        if records.arrival().is_none() || self.conf.facts.protocol.as_deref() != Some("C") {
+            return;
+        }
+        let _ = self.with_evidence(|evidence| {
+            if let Some(superblock) = evidence.superblock() {
+                let known = evidence.generations_of_absent_peers(superblock);
+                let _ = self.tidy(|| records.record_peers(known));
+            }
+        });
+    }
+
+    /// Records that `peers` have the present generation, if this node is a standby that has followed
+    /// them until now. A thread writes the record, so that a failover does not wait for the disk.
+    pub(in crate::node) fn record_lost_peers(&self, seen: &Drbd, peers: &[String]) {
+        let has_followed = |name: &&String| {
+            let peer = seen.peers.get(*name);
+            peer.is_some_and(|peer| peer.volumes.values().all(|it| !it.lacks_generation))
+        };
+        let has_consistent_disks = seen.volumes.values().all(|it| it.disk >= Disk::Consistent);
+        if !has_consistent_disks || seen.asynchronous() || self.generations().arrival().is_some() {
+            return;
+        }
+        let Some(Superblock { generation, .. }) = self.superblock() else {
+            return;
+        };
+        let ids = peers.iter().filter(has_followed);
+        let known: Vec<_> = ids.map(|name| (self.node_id(name), generation)).collect();
+        let records = self.generations();
+        let _ = threads::spawn("ha-generations", move || drop(records.record_peers(known)));
+    }
+
+    /// The generation with which this node has left, if its replica was complete `before`.
+    pub(crate) fn generation_at_departure(&self, before: &Drbd) -> Option<u64> {
+        let is_whole = before.all_disks(Disk::UpToDate) && self.generations().arrival().is_none();
+        Some(is_whole.then(|| self.superblock())??.generation)
+    }
+
+    /// Records that `peer` has left with `generation`.
+    pub(crate) fn record_departure(&self, peer: &str, generation: u64) -> Result<()> {
+        self.resource.has(peer)?;
+        self.generations()
+            .record_peers([(self.node_id(peer), generation)])
+    }
+
+    /// The number by which the records name a peer. It is 0 on DRBD 8.4.
+    fn node_id(&self, peer: &str) -> u32 {
+        if self.dialect().is_ok_and(|it| it == drbd_nl::Dialect::V84) {
+            return 0;
+        }
+        let id = self.with_evidence(|evidence| self.connection_of(evidence, peer).map(node_id));
+        id.ok().flatten().unwrap_or_default()
+    }
+
+    /// Calls `work` with a new reading of the resource.
+    pub(super) fn with_evidence<T>(&self, work: impl FnOnce(&Evidence<'_>) -> T) -> Result<T> {
+        let (state, name) = (self.state_of_drbd()?, &self.resource.name);
+        let resource = state.resource(name).ok_or_else(|| {
+            let message = format!("{name} is down on {}", self.name);
+            Error::new(ErrorKind::Observe, message)
+        })?;
+        Ok(work(&Evidence::new(resource, Some(&self.generations()))))
+    }
+}
