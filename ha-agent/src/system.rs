@@ -139,8 +139,12 @@ impl System {
         {
             self.watchdog.require();
         }
+        let secret = |store: &str, peer: &str| {
+            let entry = catalog.get(store)?;
+            entry.with_node(|node| node.shared_secret(peer)).ok()?
+        };
         self.heartbeats
-            .configure(me, resources(), &self.runner.notify);
+            .configure(me, resources(), secret, &self.runner.notify);
         self.etcd.extend(clients);
         self.runner.catalog = Arc::new(catalog);
         // That thread ends only with the process.

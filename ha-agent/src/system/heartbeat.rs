@@ -1,7 +1,10 @@
 //! UDP heartbeats, which notice a failed peer sooner than DRBD's pings.
 //!
-//! They are never evidence, and so need no authentication: silence only resets a DRBD connection, and
-//! no datagram stops a service.
+//! They are never evidence: silence only resets a DRBD connection, and no datagram stops a service.
+//! They are [signed](session), because a false one could hide a failure or cause a false alarm. A
+//! peer that has not been heard raises no alarm, so nodes that share no secret rely on DRBD's pings.
+
+mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -12,15 +15,17 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use ha_failover::Resource;
+use ha_failover::secret::Secret;
 
+use self::session::{Beat, Session};
 use crate::error::{Error, Result};
 use crate::host::Input;
 use crate::runtime::{Notify, locked, now, spawn};
 
-const ALIVE: &[u8] = b"ha-failover alive";
-const GOODBYE: &[u8] = b"ha-failover goodbye";
-/// Sent beside one of the others. Earlier releases ignore it.
-const NO_ETCD: &[u8] = b"ha-failover no etcd";
+const GOODBYE: Beat = Beat {
+    is_goodbye: true,
+    lacks_etcd: false,
+};
 
 /// The most datagrams that are read in one interval, so that a flood cannot stop the sending.
 const MAX_BATCH: usize = 1024;
@@ -35,7 +40,8 @@ const REOPENING: Duration = Duration::from_secs(2);
 struct Settings {
     interval: Duration,
     timeout: Duration,
-    peers: BTreeMap<IpAddr, String>,
+    /// The secrets that each peer shares with this node, in the order of their stores.
+    peers: BTreeMap<IpAddr, Vec<Secret>>,
 }
 
 /// What a link's thread shares with the supervisor.
@@ -66,11 +72,13 @@ struct Link {
 }
 
 impl Heartbeats {
-    /// Stores that share a link get the shortest interval and the longest timeout.
+    /// Stores that share a link get the shortest interval and the longest timeout. `secret` returns
+    /// DRBD's shared secret for a store and a peer.
     pub(super) fn configure<'a>(
         &mut self,
         me: &str,
         resources: impl Iterator<Item = &'a Resource>,
+        secret: impl Fn(&str, &str) -> Option<Secret>,
         notify: &Notify,
     ) {
         let mut wanted = BTreeMap::new();
@@ -92,10 +100,20 @@ impl Heartbeats {
             });
             settings.interval = settings.interval.min(heartbeat.interval);
             settings.timeout = settings.timeout.max(heartbeat.timeout);
-            let peers = resource.others(me).into_iter();
-            settings
-                .peers
-                .extend(peers.map(|peer| (resource.nodes[peer].address, peer.to_owned())));
+            for peer in resource.others(me) {
+                let secrets = settings
+                    .peers
+                    .entry(resource.nodes[peer].address)
+                    .or_default();
+                match secret(&resource.name, peer) {
+                    Some(secret) if !secrets.contains(&secret) => secrets.push(secret),
+                    Some(_) => {}
+                    None => tracing::warn!(
+                        "{}: heartbeats with {peer} need a `shared-secret` in drbd.conf",
+                        resource.name
+                    ),
+                }
+            }
         }
         self.links
             .retain(|local, link| wanted.get(local) == Some(&link.settings));
@@ -177,14 +195,20 @@ impl Link {
         ) = (Arc::clone(&stop), settings.clone());
         // Only a connected socket learns that the peer's port is closed.
         let mut senders = Vec::new();
-        for address in peers.keys() {
+        let mut sessions = BTreeMap::new();
+        for (address, secrets) in &peers {
+            let session = Session::new(secrets, local.ip(), *address, timeout).map_err(failed)?;
+            sessions.insert(*address, session);
             let sender = UdpSocket::bind((local.ip(), 0)).map_err(failed)?;
             sender.set_nonblocking(true).map_err(failed)?;
             senders.push((*address, sender));
         }
         let thread = spawn("ha-heartbeat", move || {
-            let send = |message| {
+            let send = |sessions: &mut BTreeMap<IpAddr, Session>, beat| {
                 for (peer, sender) in &senders {
+                    let Some(message) = &sessions.get_mut(peer).and_then(|it| it.sign(beat)) else {
+                        continue;
+                    };
                     // It connects here, because there may be no route at first.
                     if sender.send(message).is_err() {
                         let _ = sender
@@ -193,27 +217,25 @@ impl Link {
                     }
                 }
             };
-            let (mut detector, mut buffer) = (Detector::default(), [0; 32]);
+            let (mut detector, mut buffer) = (Detector::default(), [0; 128]);
             let (mut ignored_until, mut longest_silence) = (BTreeMap::new(), timeout / 3);
             while !stopped.load(Ordering::SeqCst) {
-                send(if is_withheld.load(Ordering::SeqCst) {
-                    GOODBYE
-                } else {
-                    ALIVE
-                });
-                if !locked(&noted).stores_without_etcd.is_empty() {
-                    send(NO_ETCD);
-                }
+                let beat = Beat {
+                    is_goodbye: is_withheld.load(Ordering::SeqCst),
+                    lacks_etcd: !locked(&noted).stores_without_etcd.is_empty(),
+                };
+                send(&mut sessions, beat);
                 thread::park_timeout(interval);
                 for _ in 0..MAX_BATCH {
                     let Ok((length, from)) = socket.recv_from(&mut buffer) else {
                         break;
                     };
                     let peer = from.ip();
-                    if peers.contains_key(&peer)
+                    if let Some(session) = sessions.get_mut(&peer)
+                        && let Some(beat) = session.accept(&buffer[..length], now())
                         && ignored_until.get(&peer).is_none_or(|until| now() > *until)
                     {
-                        let silence = detector.receive(peer, &buffer[..length]);
+                        let silence = detector.receive(peer, beat);
                         if silence > longest_silence {
                             longest_silence = silence;
                             tracing::info!(
@@ -222,7 +244,7 @@ impl Link {
                         }
                         let mut contacts = locked(&noted);
                         contacts.heard.insert(peer, now());
-                        if &buffer[..length] == NO_ETCD {
+                        if beat.lacks_etcd {
                             contacts.without_etcd.insert(peer, now());
                         }
                     }
@@ -239,7 +261,9 @@ impl Link {
                 detector.advance(interval, timeout, |peer| notify(Input::HeartbeatLost(peer)));
             }
             // Repeated, because a lost one causes a false alarm.
-            [GOODBYE; 3].into_iter().for_each(send);
+            for _ in 0..3 {
+                send(&mut sessions, GOODBYE);
+            }
         })?;
         Ok(Link {
             settings,
@@ -267,11 +291,11 @@ struct Detector(BTreeMap<IpAddr, Duration>);
 
 impl Detector {
     /// Returns how long the peer has been silent.
-    fn receive(&mut self, peer: IpAddr, message: &[u8]) -> Duration {
-        let silence = match message {
-            ALIVE => self.0.insert(peer, Duration::ZERO),
-            GOODBYE => self.0.remove(&peer),
-            _ => None,
+    fn receive(&mut self, peer: IpAddr, beat: Beat) -> Duration {
+        let silence = if beat.is_goodbye {
+            self.0.remove(&peer)
+        } else {
+            self.0.insert(peer, Duration::ZERO)
         };
         silence.unwrap_or_default()
     }
@@ -293,6 +317,26 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
+    const ALIVE: Beat = Beat {
+        is_goodbye: false,
+        lacks_etcd: false,
+    };
+
+    fn secrets() -> Vec<Secret> {
+        vec![Secret::new("hush")]
+    }
+
+    /// Plays the peer at `socket`, and sends one heartbeat that the link at `link` believes.
+    fn answer_first_heartbeat(socket: &UdpSocket, link: SocketAddr) -> Session {
+        let address = socket.local_addr().unwrap().ip();
+        let mut session = Session::new(&secrets(), address, link.ip(), Duration::ZERO).unwrap();
+        let mut buffer = [0; 128];
+        let length = socket.recv(&mut buffer).unwrap();
+        session.accept(&buffer[..length], now());
+        socket.send_to(&session.sign(ALIVE).unwrap(), link).unwrap();
+        session
+    }
+
     #[test]
     fn heartbeat_alarm_is_raised_for_a_silent_peer_but_not_for_a_closed_port() {
         let [local, killed, hung] = [1, 2, 3].map(|n| IpAddr::from([127, 77, 0, n]));
@@ -302,7 +346,7 @@ mod tests {
         let settings = Settings {
             interval: Duration::from_millis(10),
             timeout: Duration::from_millis(500),
-            peers: [(killed, "killed".into()), (hung, "hung".into())].into(),
+            peers: [(killed, secrets()), (hung, secrets())].into(),
         };
         let (alarms, received) = std::sync::mpsc::channel();
         let notify: Notify = Arc::new(move |input| {
@@ -311,9 +355,9 @@ mod tests {
             }
         });
         let link = Link::start((local, port).into(), settings, notify).unwrap();
-        first.send_to(ALIVE, (local, port)).unwrap();
+        answer_first_heartbeat(&first, (local, port).into());
         drop(first);
-        second.send_to(ALIVE, (local, port)).unwrap();
+        answer_first_heartbeat(&second, (local, port).into());
         assert_eq!(received.recv().unwrap(), hung);
         drop(link);
         assert_eq!(received.try_recv().ok(), None);
@@ -330,13 +374,14 @@ mod tests {
         let settings = Settings {
             interval: Duration::from_millis(10),
             timeout: Duration::from_millis(500),
-            peers: [(peer, "peer".into())].into(),
+            peers: [(peer, secrets())].into(),
         };
         let mut heartbeats = Heartbeats {
             links: [(local, Link::start(local, settings, Arc::new(drop)).unwrap())].into(),
             link_of_store: [("r0".into(), local), ("r1".into(), local)].into(),
             ..Heartbeats::default()
         };
+        let mut session = answer_first_heartbeat(&receiver, local);
         for (store, withholds, expected) in [
             ("on another link", true, ALIVE),
             ("r0", true, GOODBYE),
@@ -346,10 +391,10 @@ mod tests {
             heartbeats.withhold(store, withholds);
             let withheld = heartbeats.links[&local].withheld.load(Ordering::SeqCst);
             assert_eq!(withheld, expected == GOODBYE, "{store}");
-            let mut buffer = [0; 32];
+            let mut buffer = [0; 128];
             let is_expected = |_| {
                 let length = receiver.recv(&mut buffer).unwrap();
-                &buffer[..length] == expected
+                session.accept(&buffer[..length], now()) == Some(expected)
             };
             assert!((0..1000).any(is_expected), "{store}");
         }
@@ -357,14 +402,9 @@ mod tests {
 
     #[test]
     fn silent_peer_raises_one_alarm_and_a_peer_that_said_goodbye_none() {
-        let [fails, exits, other, runs] = [1, 2, 3, 4].map(|n| IpAddr::from([127, 77, 0, n]));
+        let [fails, exits, runs] = [1, 2, 3].map(|n| IpAddr::from([127, 77, 0, n]));
         let mut detector = Detector::default();
-        for (peer, message) in [
-            (fails, ALIVE),
-            (exits, ALIVE),
-            (exits, GOODBYE),
-            (other, b"?"),
-        ] {
+        for (peer, message) in [(fails, ALIVE), (exits, ALIVE), (exits, GOODBYE)] {
             detector.receive(peer, message);
         }
         let (interval, mut alarms) = (Duration::from_millis(50), Vec::new());
