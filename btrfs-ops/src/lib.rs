@@ -139,8 +139,8 @@ pub use maintain::{
     BalanceFilter, BalanceStatus, Qgroup, ScrubCounters, assign_qgroup, balance, balance_cancel,
     balance_pause, balance_resume, balance_status, create_qgroup, default_subvolume,
     disable_quotas, enable_quotas, limit_qgroup, qgroup_members, qgroups, quota_rescan_runs,
-    remove_qgroup, rescan_quotas, scrub, scrub_all, scrub_cancel, scrub_from, scrub_status,
-    set_default_subvolume,
+    remove_qgroup, rescan_quotas, scrub, scrub_all, scrub_cancel, scrub_from, scrub_range,
+    scrub_status, set_default_subvolume,
 };
 pub use nested::{NestedSnapshot, delete_nested, delete_nested_path, exchange};
 pub use progress::Progress;

@@ -150,9 +150,27 @@ pub fn scrub_from(
     position: Bytes,
     read_only: bool,
 ) -> Result<ScrubCounters> {
+    scrub_range(fs, devid, position..Bytes(u64::MAX), read_only)
+}
+
+/// A [`scrub`] of the block groups that overlap a range of the device.
+///
+/// # Errors
+///
+/// As [`scrub`].
+///
+/// # Privileges
+///
+/// `CAP_SYS_ADMIN`.
+pub fn scrub_range(
+    fs: impl AsFd,
+    devid: u64,
+    range: std::ops::Range<Bytes>,
+    read_only: bool,
+) -> Result<ScrubCounters> {
     let fs = fs.as_fd();
     let flags = if read_only { uapi::SCRUB_READONLY } else { 0 };
-    let (progress, result) = uapi::scrub(fs, devid, position.0, flags);
+    let (progress, result) = uapi::scrub(fs, devid, range.start.0..range.end.0, flags);
     let shown = || format!("device {devid} of {}", target(fs));
     Request::Scrub.change(fs, shown, result)?;
     Ok(ScrubCounters::new(&progress))

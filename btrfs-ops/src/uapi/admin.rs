@@ -301,11 +301,11 @@ fn scrub_args(devid: u64, flags: u64) -> Box<ScrubArgs> {
 pub(crate) fn scrub(
     fd: BorrowedFd<'_>,
     devid: u64,
-    start: u64,
+    range: std::ops::Range<u64>,
     flags: u64,
 ) -> (ScrubProgress, Result<(), Errno>) {
     let mut args = scrub_args(devid, flags);
-    args.start = start;
+    (args.start, args.end) = (range.start, range.end);
     // SAFETY: the request reads and writes one `ScrubArgs` of integers.
     let result = unsafe { call(fd, SCRUB, &raw mut *args) };
     (args.progress, result.map(drop))

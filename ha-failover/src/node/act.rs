@@ -55,7 +55,12 @@ impl Node {
             Action::GrowPartition { disk, number, .. } => self.grow_partition(disk, *number),
             Action::CreateMetadata { volume, disk } => self.create_metadata(*volume, disk),
             Action::WipeMetadata { volume, disk } => self.wipe_metadata(*volume, disk),
-            Action::ApplyActivityLog { volume, disk } => self.apply_activity_log(*volume, disk),
+            Action::ApplyActivityLog { volume, disk } => {
+                if *volume == self.resource.volume {
+                    self.judge_interrupted_verify(disk)?;
+                }
+                self.apply_activity_log(*volume, disk)
+            }
             Action::MoveMetadata { volume, disk, from } => self.move_metadata(*volume, disk, *from),
             Action::GrowDevice { volume, .. } => self.grow_device(*volume, deadline),
             Action::GrowStore { target } => self.grow_store(target),

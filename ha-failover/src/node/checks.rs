@@ -5,6 +5,7 @@
 
 mod affected;
 mod cancel;
+mod interrupted;
 mod kernel_log;
 mod run;
 mod scrub;

@@ -14,7 +14,7 @@ use crate::base::files::write_json;
 use crate::base::runtime;
 use crate::model::facts::{PeerFacts, Replication};
 use crate::state::damage::{self, Damage, DamageReason};
-use crate::state::guards::{GuardEvent, GuardFiles};
+use crate::state::guards::{GuardEvent, GuardFiles, Segment};
 use crate::state::lock::Lock;
 use crate::state::verify;
 
@@ -95,7 +95,7 @@ impl Node {
         }
     }
 
-    fn stored(&self, store: impl FnOnce(&GuardFiles) -> io::Result<()>) -> Performed<()> {
+    fn stored<T>(&self, store: impl FnOnce(&GuardFiles) -> io::Result<T>) -> Performed<T> {
         let minors = self.running_minors();
         let files = self.guard_files_of(minors.as_ref());
         let update = || {
@@ -165,16 +165,22 @@ impl Node {
         Ok(())
     }
 
-    /// Lets DRBD's helper record a verdict if this process dies before `judge` has returned.
-    pub(super) fn guard_segment<T>(
-        &self,
-        judge: impl FnOnce() -> crate::Result<T>,
-    ) -> crate::Result<T> {
-        self.stored(GuardFiles::mark_verify_segment_unjudged)
-            .map_err(state_error)?;
-        let judged = judge()?;
+    /// Ensures a verdict if this process or this node dies before [`Node::end_segment`].
+    pub(super) fn guard_segment(&self, segment: &Segment) -> crate::Result<()> {
+        self.stored(|files| files.mark_verify_segment_unjudged(segment))
+            .map_err(state_error)
+    }
+
+    pub(super) fn end_segment(&self) {
         self.guard_files().clear_unjudged_verify_mark();
-        Ok(judged)
+    }
+
+    /// Records a verdict if a verify has left a segment unjudged. Returns that segment if it is the only reason.
+    pub(super) fn suspect_unjudged_segment(&self) -> Performed<Option<Segment>> {
+        if self.running_check().is_some() {
+            return Ok(None);
+        }
+        self.stored(GuardFiles::record_damage_from_stored_segment)
     }
 
     /// Judges the last segment of a killed verify before this node ceases to be Primary.

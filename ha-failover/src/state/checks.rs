@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::ledger::STORE_DIR;
 use crate::base::error::Result;
 use crate::base::files::{read_json, write_json};
-use crate::base::human;
+use crate::base::{clock, human};
 
 /// The kinds of integrity check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -209,6 +209,11 @@ impl Checkpoint {
             position,
             saved: now_unix_seconds(),
         }
+    }
+
+    pub(crate) fn predates_this_boot(&self) -> bool {
+        let age = now_unix_seconds().abs_diff(self.saved);
+        clock::since_boot().map_or(true, |milliseconds| age >= milliseconds / 1000)
     }
 
     pub(crate) fn resume_position_for(&self, scope: &str) -> Option<u64> {

@@ -31,6 +31,7 @@ use crate::base::clock::wall_clock;
 use crate::base::files::{read_json, write_json};
 use crate::base::runtime;
 pub(crate) use transitions::{DamageSuspicion, GuardEvent, Guards, Transition, UnreplicatedWrites};
+pub(crate) use unjudged::Segment;
 
 /// The runtime directory with the links to each resource's [`AHEAD_OF_PEER_FILE`]. A link alone
 /// already marks the replica as having writes that its peer lacks, even while the file is missing.

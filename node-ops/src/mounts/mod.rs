@@ -22,7 +22,10 @@ pub use mkfs::{MkfsOptions, Overwrite, mkfs_btrfs, mkfs_btrfs_with};
 pub use mount::{DeviceNumber, Mount};
 pub use table::{NamespaceTable, all_namespaces, table, table_of, unescape};
 pub use validate::RejectedOption;
-pub use verbs::{MountOptions, Mounted, mount_btrfs, open_top_level, try_unmount, unmount};
+pub use verbs::{
+    MountOptions, Mounted, mount_btrfs, open_top_level, open_top_level_read_only, try_unmount,
+    unmount,
+};
 
 pub(crate) use mount::block_device;
 pub(crate) use table::{fdinfo_mount_id, mount_id};

@@ -238,8 +238,40 @@ pub fn mount_btrfs(device: &Path, target: &Path, options: &MountOptions) -> Resu
 ///
 /// As [`mount_btrfs`] for the device.
 pub fn open_top_level(device: &Path) -> Result<OwnedFd> {
+    open_detached(device, check_device(MOUNT, device)?, &MountOptions::new())
+}
+
+/// Like [`open_top_level`], but writes nothing to `device`. After a crash it therefore shows the last commit, without
+/// what only the log tree has.
+///
+/// # Errors
+///
+/// As [`mount_btrfs`] for the device.
+///
+/// # Kernel support
+///
+/// Linux 5.9.
+pub fn open_top_level_read_only(device: &Path) -> Result<OwnedFd> {
     let number = check_device(MOUNT, device)?;
-    let mount = make_when_writable(device, number, &MountOptions::new())?;
+    if let Some(on_device) = find_btrfs(device)?
+        && let Some(copy) = mounted_copy(on_device.fsid, number)?
+    {
+        let (shown, text) = (device.display().to_string(), copy.to_string());
+        return Err(Error::message(
+            ErrorKind::AlreadyMounted,
+            MOUNT,
+            shown,
+            text,
+        ));
+    }
+    let options = MountOptions::new()
+        .read_only()
+        .option("rescue", Some("nologreplay"));
+    open_detached(device, number, &options)
+}
+
+fn open_detached(device: &Path, number: DeviceNumber, options: &MountOptions) -> Result<OwnedFd> {
+    let mount = make_when_writable(device, number, options)?;
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     openat(&mount, ".", flags, Mode::empty())
         .map_err(|errno| Error::os(MOUNT, device.display().to_string(), errno))

@@ -22,10 +22,8 @@ impl Node {
                 && !result.differences.are_all_blocks_unused()
                 && !result.damage.explains_differences(&result.differences)
         };
-        let was_active = self
-            .ledger()
-            .is_ok_and(|ledger| ledger.owner.as_ref() == Some(&self.name));
-        if !was_active && (verify.checkpoint.is_some() || verify.last.as_ref().is_some_and(left_it))
+        if !self.was_active()
+            && (verify.checkpoint.is_some() || verify.last.as_ref().is_some_and(left_it))
         {
             // Marks that the store's record does not account for come from a later verify.
             let accounts_for_all = |blocks: &Affected| blocks.bytes.div_ceil(1024) >= marked_kib;
@@ -33,6 +31,22 @@ impl Node {
             // The service matters more, and `status` reports an unusable state directory.
             let _ = self.record_damage(&Damage::new(DamageReason::TookOver, blocks));
         }
+    }
+
+    /// Protects the former active node's blocks, if its verify was interrupted and this node has rebooted since. The
+    /// marks of the differences may then survive only there, and the next resync would copy those blocks from here.
+    pub(super) fn suspect_forgotten_differences(&self) {
+        let verify = CheckRecord::read(&self.resource.mount, CheckKind::Verify);
+        if verify.checkpoint.is_some_and(|it| it.predates_this_boot()) && !self.was_active() {
+            // No difference is known, so a scrub that finds no damage lifts the verdict.
+            let blocks = Some(Affected::default());
+            let _ = self.record_damage(&Damage::new(DamageReason::TookOver, blocks));
+        }
+    }
+
+    fn was_active(&self) -> bool {
+        self.ledger()
+            .is_ok_and(|ledger| ledger.owner.as_ref() == Some(&self.name))
     }
 
     /// Starts a resync of the marked blocks from this Primary. Returns `false` if DRBD can only resync everything.

@@ -66,6 +66,7 @@ impl Node {
     }
 
     pub(super) fn attach(&self, deadline: Duration) -> Performed {
+        self.suspect_unjudged_segment()?;
         self.publish_guards()?;
         let operations = self.conf.attach(&self.family()?).map_err(failed)?;
         let done = self.run_all(&operations, deadline)?;

@@ -104,6 +104,8 @@ impl Node {
             self.forget_local_stops();
             if let Some(kib) = differed {
                 self.suspect_damage(kib);
+            } else if !seen.connected() {
+                self.suspect_forgotten_differences();
             }
         }
         Ok(match mounted.outcome {

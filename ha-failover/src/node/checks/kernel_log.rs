@@ -55,6 +55,11 @@ impl KernelLog {
         }
     }
 
+    /// What [`KernelLog::take`] has not returned yet.
+    pub(super) fn ranges(&self) -> &[Range<u64>] {
+        &self.ranges
+    }
+
     /// The byte addresses of the blocks that were reported since the last call, each once and in order.
     pub(super) fn take(&mut self) -> impl Iterator<Item = u64> + use<> {
         let mut ranges = std::mem::take(&mut self.ranges);

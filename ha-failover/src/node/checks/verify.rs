@@ -20,10 +20,13 @@ use crate::node::drbd::at_the_end;
 use crate::node::step::Retry;
 use crate::state::checks::{Affected, CheckKind, CheckResult, CheckSummary, Integrity};
 use crate::state::damage::{Damage, DamageReason};
+use crate::state::guards::Segment;
 
 const SEGMENT_SECONDS: u64 = 5;
 /// A cancelled check is killed after ten seconds.
 const STOP_POLLS: u32 = 10;
+/// The record of a segment is rewritten several times a second, so it has to stay small.
+const MAX_STORED_RANGES: usize = 4096;
 const MIB: u64 = 1 << 20;
 const SECTOR: u64 = 512;
 
@@ -107,6 +110,7 @@ pub(crate) fn verify(run: &mut Run<'_>) -> Result<Option<CheckResult>> {
         log: KernelLog::follow(store.minor, out_of_sync),
         unjudged: KernelLog::follow(store.minor, out_of_sync),
         judged: clean.then(Affected::default),
+        segment: None,
         scope,
         run,
     };
@@ -206,6 +210,8 @@ struct Pass<'a, 'b> {
     unjudged: KernelLog,
     /// The differences before that; `None` if there may be others.
     judged: Option<Affected>,
+    /// The segment that DRBD is comparing.
+    segment: Option<Segment>,
 }
 
 impl Pass<'_, '_> {
@@ -227,13 +233,16 @@ impl Pass<'_, '_> {
                 let blocks = None;
                 self.run.node.record_damage(&Damage { blocks, ..verdict })?;
             }
-            let node = self.run.node;
-            let ended = node.guard_segment(|| {
-                self.request(pair, start, end)?;
-                let ended = self.await_idle(pair, Instant::now());
-                self.protect_peers(pair, ended.is_ok())?;
-                Ok(ended)
-            })?;
+            self.run.node.guard_segment(self.segment.insert(Segment {
+                volume: pair.target.volume.0,
+                bytes: start..end,
+                differences: Some(Vec::new()),
+            }))?;
+            self.request(pair, start, end)?;
+            let ended = self.await_idle(pair, Instant::now());
+            self.protect_peers(pair, ended.is_ok())?;
+            self.segment = None;
+            self.run.node.end_segment();
             if !ended? {
                 return Ok(false);
             }
@@ -361,6 +370,13 @@ impl Pass<'_, '_> {
         let mut all = self.run.node.replica_pairs()?.into_iter();
         self.log.poll();
         self.unjudged.poll();
+        let reported = self.unjudged.ranges();
+        if let Some(segment) = &mut self.segment
+            && (segment.differences.as_ref()).is_some_and(|it| it.len() < reported.len())
+        {
+            segment.differences = (reported.len() <= MAX_STORED_RANGES).then(|| reported.to_vec());
+            self.run.node.guard_segment(segment)?;
+        }
         all.find(|now| {
             now.target == pair.target && now.is_comparable() && now.generation == pair.generation
         })
