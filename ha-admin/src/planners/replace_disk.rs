@@ -364,7 +364,7 @@ impl Replica<'_> {
             plan.finding(Finding::warning(
                 Code::ActivityLogMayBeSkipped,
                 node,
-                format!("{} has room for one bitmap slot only, with which DRBD 9 may skip its activity log", path.display()),
+                format!("{} has room for one bitmap slot only, with which DRBD 9 may skip its activity log, so that a crash needs a full resync", path.display()),
                 "prefer a device that is larger by 1 MiB and 32 MiB per TiB",
             ));
         }

@@ -212,7 +212,7 @@ impl Facts {
                 name,
                 format!(
                     "volume {number} has DRBD 9 metadata with room for one peer: after a role change, writes may \
-                     bypass the activity log, and a crash can then make the replicas differ silently"
+                     bypass the activity log, so every crash of {node} needs a resync of the whole volume"
                 ),
                 format!(
                     "while {node} is the standby, run `failover replace-disk {name} {node} --disk DEVICE` with a \

@@ -6,16 +6,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use btrfs_ops::Size;
+use drbd_md::Flags;
 use drbd_nl::Dialect;
 use node_ops::partitions;
 
 use crate::base::error::chain;
 use crate::base::human;
 use crate::exec::world::{Done, Failure, FailureKind};
-use crate::model::facts::{PeerFacts, Replication};
+use crate::model::facts::{Disk, PeerFacts, Replication};
 use crate::node::Node;
 use crate::node::drbd::outcome;
-use crate::node::step::{Performed, Retry, failed, host};
+use crate::node::step::{Performed, Retry, error, failed, host};
 use crate::state::guards::GuardEvent;
 
 /// The minimum number of peers that DRBD 9 metadata gets room for. With room for only one peer DRBD
@@ -129,6 +130,45 @@ impl Node {
                 applied.extents.len()
             )
         }))
+    }
+
+    /// Marks all blocks of each detached volume as out of sync, if its node has crashed and its metadata has room for
+    /// one peer. The activity log may then lack extents that were written ([`PEERS`]), and a resync of the others would
+    /// leave the replicas different without any sign.
+    pub(super) fn distrust_one_slot_logs(&self) -> Performed<()> {
+        if self.dialect()? == Dialect::V84 {
+            return Ok(());
+        }
+        let seen = self.snapshot().map_err(|e| error(&e))?;
+        for (number, target) in &self.conf.targets {
+            let volume = seen.as_ref().and_then(|drbd| drbd.volumes.get(number));
+            if volume.is_some_and(|volume| volume.disk != Disk::Diskless) {
+                continue;
+            }
+            // DRBD does not attach metadata that cannot be read, and reports why.
+            let Ok(superblock) = drbd_md::read(target) else {
+                continue;
+            };
+            let flags = superblock.flags;
+            if superblock.format != drbd_md::Format::V09
+                || superblock.max_peers > 1
+                || !flags.contains(Flags::PRIMARY_IND)
+                || flags.contains(Flags::AL_DISABLED | Flags::AL_CLEAN)
+            {
+                continue;
+            }
+            // This is the state of a node that has crashed without a log. DRBD enables the log again by itself.
+            let without_log = drbd_md::Generations {
+                flags: Some((flags | Flags::AL_DISABLED) - Flags::AL_CLEAN),
+                ..drbd_md::Generations::default()
+            };
+            self.change("marked", || {
+                drbd_md::set_generations(target, Some(0), &without_log)?;
+                drbd_md::apply_activity_log(target)
+            })?
+            .map_err(|e| failed(chain(&e)))?;
+        }
+        Ok(())
     }
 
     pub(super) fn target(&self, volume: u16, disk: &Path) -> Performed<drbd_md::Target> {

@@ -68,6 +68,7 @@ impl Node {
     pub(super) fn attach(&self, deadline: Duration) -> Performed {
         self.suspect_unjudged_segment()?;
         self.publish_guards()?;
+        self.distrust_one_slot_logs()?;
         let operations = self.conf.attach(&self.family()?).map_err(failed)?;
         let done = self.run_all(&operations, deadline)?;
         // The links that a minor's previous resource has left are replaced only once the minor exists.
