@@ -193,6 +193,15 @@ impl Call<'_> {
             });
         let handled = helper.run_conf_handler(&event, &object, self.peer, status, log);
         let status = handled.inspect_err(|why| log(why)).unwrap_or(status);
+        // DRBD 8.4, which names a minor, has no third replica.
+        if event == "before-resync-target"
+            && !resource.starts_with("minor-")
+            && let Ok(cluster) = helper.last_good_cluster(Some(&resource))
+            && let Ok(node) = cluster.node(&resource)
+            && let Err(e) = node.record_generations_before_resync()
+        {
+            log(&format!("{event} {object}: {}", e.chain()));
+        }
         let track_resync = || -> io::Result<()> {
             if confirmation::on_event(&event, &resource, self.peer)? {
                 confirm(&resource)?;

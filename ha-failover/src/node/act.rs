@@ -4,6 +4,7 @@ mod connection;
 mod disks;
 mod evict;
 mod forced;
+mod generations;
 mod held;
 mod overwrite;
 mod quorum;

@@ -127,6 +127,9 @@ pub(crate) fn run_exchange(
         && let Ok(Some(drbd)) = node.snapshot()
     {
         node.record_disks(&drbd);
+        if drbd.freezes() && drbd.has_all_writes() {
+            node.forget_generations_before_resync();
+        }
     }
     Ok(())
 }

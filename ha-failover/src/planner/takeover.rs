@@ -124,9 +124,16 @@ impl Planner<'_> {
                 self.check_fence_peer_can_answer(drbd);
             }
             let powered_off_nodes = lost_peers;
+            // Two lost replicas may share writes in this replica's generation, and only the step
+            // that declares the data current keeps DRBD from overwriting them.
+            let may_overwrite_shared_writes = powered_off_nodes.len() > 1
+                && surviving_peers.is_empty()
+                && facts.replica().standing != Standing::Current;
             promote_action = Some(
                 match (data_current_declaration, &takeover.promote_unfenced) {
-                    (Some(accepted), _) if !drbd.all_disks(Disk::UpToDate) => {
+                    (Some(accepted), _)
+                        if !drbd.all_disks(Disk::UpToDate) || may_overwrite_shared_writes =>
+                    {
                         Action::DeclareDataCurrent {
                             accepted: accepted.clone(),
                             off: powered_off_nodes,

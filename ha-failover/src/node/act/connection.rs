@@ -286,7 +286,17 @@ impl Node {
                 Some(true) => return self.settle(limit.left()),
                 Some(false) => {}
                 None => {
-                    let (peer, seen) = (self.peer(), met(&self.observed()?));
+                    let drbd = self.observed()?;
+                    let (apart, seen) = (drbd.apart(), met(&drbd));
+                    if !apart.is_empty() && apart.len() < drbd.copies().count() {
+                        let (name, apart) = (&self.resource.name, listed(&apart));
+                        let text = format!("there is still no connection to {apart} ({seen})");
+                        return Err(failed(text).remedy(format!(
+                            "run `failover up {name}` on {apart}; if that reports a split brain, run this command \
+                             there with that node as the victim, and here again"
+                        )));
+                    }
+                    let peer = self.peer();
                     let text = format!("{peer} has not begun to discard its changes ({seen})");
                     return Err(failed(text).remedy(format!(
                         "run this command on {peer}, and here again once that has saved its changes"

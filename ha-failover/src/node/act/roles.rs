@@ -4,10 +4,8 @@
 use std::fs;
 use std::time::{Duration, UNIX_EPOCH};
 
-use drbd_md::Flags;
 use drbd_nl::{Core, ErrorKind, Minor, NewUuidOptions, Operation};
 
-use crate::base::error::chain;
 use crate::base::human;
 use crate::exec::world::{Done, Failure, FailureKind};
 use crate::model::action::Action;
@@ -150,6 +148,9 @@ impl Node {
             if has_refused && seen.given_up() && self.family()?.core == Core::V84 {
                 self.make_up_to_date(&seen, deadline)?;
             }
+            if ledger.owner.as_ref() != Some(&self.name) {
+                self.disown_generation(&seen, deadline)?;
+            }
         }
         let resource = self.resource_name()?;
         let operation = match action {
@@ -279,39 +280,6 @@ impl Node {
             self.run("promoted", &forced, deadline)?,
             &forced.to_string(),
         )
-    }
-
-    /// Makes outdated disks UpToDate, in a generation of their own. A forced promotion would begin two generations at
-    /// once, and DRBD 8.4 would then find none in common with the peer ("Unrelated data").
-    fn make_up_to_date(&self, seen: &Drbd, deadline: Duration) -> Performed {
-        if !seen.has_own_generation() {
-            self.begin_generation(seen, deadline)?;
-        }
-        let operations = seen.volumes.values().map(|volume| Operation::Detach {
-            minor: Minor(volume.minor),
-        });
-        self.run_all(&Vec::from_iter(operations), deadline)?;
-        for (number, volume) in &self.conf.facts.volumes {
-            // DRBD releases the disk some time after it has detached it.
-            let mut retry = Retry::within(self.resource.deadlines.drbd);
-            while let Err(failure) = self.apply_activity_log(*number, &volume.disk) {
-                if !retry.again(self) {
-                    return Err(failure);
-                }
-            }
-            let target = self.target(*number, &volume.disk)?;
-            let set = || {
-                let flags = drbd_md::read(&target)?.flags;
-                let to = drbd_md::Generations {
-                    flags: Some(flags | Flags::WAS_UP_TO_DATE | Flags::PEER_OUT_DATED),
-                    ..drbd_md::Generations::default()
-                };
-                drbd_md::set_generations(&target, None, &to)
-            };
-            self.change("metadata", set)?
-                .map_err(|e| failed(chain(&e)))?;
-        }
-        self.attach(deadline)
     }
 
     /// Checks that all disks are new, and records that this node initializes them.
