@@ -49,7 +49,10 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::node::{Members, Node, Nodes, is_valid_name};
 use crate::record::{Lease, Record, Revision, Swap, VersionedRecord};
 use http::{Http, Retry};
-use wire::{OwnerValue, decode_record, decode_text, encode_base64, encode_record, parse_u64};
+use wire::{
+    OwnerValue, Subject, check_store, decode_record, decode_text, encode_base64, encode_record,
+    parse_u64,
+};
 
 pub use call::{Call, Reply};
 pub use client::Client;
@@ -83,6 +86,7 @@ pub struct Etcd {
     /// The full key that exists while the owner holds its lease, in base64.
     owner_key: String,
     machine_id: Option<String>,
+    store: Option<String>,
     notes: BTreeMap<String, Note>,
     lease: Option<HeldLease>,
     /// The number of voting members, or `None` if etcd does not list them to this user.
@@ -154,7 +158,7 @@ impl Etcd {
             encoded_key(OWNER_KEY),
             options.allows_single_witness,
         );
-        let machine_id = options.machine_id.clone();
+        let (machine_id, store) = (options.machine_id.clone(), options.store.clone());
         let mut http = Http::new(options)?;
         http.put_restore_marker_request =
             Some(json!({"key": encoded_key(RESTORED_KEY), "value": encode_base64(me)}));
@@ -171,6 +175,7 @@ impl Etcd {
             record_key,
             owner_key,
             machine_id,
+            store,
             notes: BTreeMap::new(),
             lease: None,
             voter_count,
@@ -209,7 +214,7 @@ impl Etcd {
     ///
     /// # Errors
     ///
-    /// As [`Engine::release`].
+    /// As [`Engine::release`], and [`ErrorKind::Config`] if the record is that of another store.
     pub fn forget(&mut self) -> Result<Option<Nodes>> {
         let deleted_record_note_key =
             encode_base64(format!("{}{NOTES_PREFIX}{FORGOTTEN}", self.key_prefix));
@@ -221,21 +226,21 @@ impl Etcd {
                 .http
                 .send_checked("kv/txn", &read_request, Retry::Yes)?;
             let entry_at = |index: usize| &response["responses"][index]["response_range"]["kvs"][0];
-            // A record that cannot be decoded is deleted too. It may belong to another cluster, or
-            // name a node that has since been renamed.
-            let decode_current_nodes = |value: &Value| {
-                let record = decode_record(value, &self.members, &self.resource);
-                record.ok().map(|record| record.current)
-            };
+            // A record that cannot be decoded is deleted too. It may name a node that has since been
+            // renamed.
             let record = entry_at(0);
+            let last_record = if record.is_null() {
+                entry_at(1)
+            } else {
+                record
+            };
+            let last_record = decode_record(&last_record["value"], self.subject());
+            let current_nodes = last_record.ok().map(|record| record.current);
             if record.is_null() {
-                return Ok(decode_current_nodes(&entry_at(1)["value"]));
+                return Ok(current_nodes);
             }
             // The fence-peer handler may change the record after the read above. So the record is
             // deleted only if its revision is unchanged, and otherwise the loop reads it again.
-            let record_unchanged_guard = json!([{
-                "key": self.record_key, "target": "MOD", "result": "EQUAL", "modRevision": record["mod_revision"],
-            }]);
             let put_deleted_record_note =
                 json!({"requestPut": {"key": deleted_record_note_key, "value": record["value"]}});
             let operations = json!([
@@ -243,13 +248,8 @@ impl Etcd {
                 delete_operation(&self.record_key),
                 delete_operation(&self.owner_key)
             ]);
-            let forget_request = json!({"compare": record_unchanged_guard, "success": operations});
-            if self
-                .http
-                .send_checked("kv/txn", &forget_request, Retry::Yes)?["succeeded"]
-                == true
-            {
-                return Ok(decode_current_nodes(&record["value"]));
+            if self.change_own_record(record, &operations)? {
+                return Ok(current_nodes);
             }
         }
     }
@@ -259,15 +259,40 @@ impl Etcd {
     ///
     /// # Errors
     ///
-    /// As [`Engine::release`].
+    /// As [`forget`](Self::forget).
     pub fn discard(&mut self) -> Result<()> {
         let delete_operations = [RECORD_KEY, OWNER_KEY, RESTORED_KEY, &format!("{NOTES_PREFIX}{FORGOTTEN}")].map(
             |key| json!({"requestDeleteRange": {"key": encode_base64(format!("{}{key}", self.key_prefix))}}),
         );
-        let delete_result =
-            self.http
-                .send_checked("kv/txn", &json!({"success": delete_operations}), Retry::Yes);
-        delete_result.map(drop)
+        let read_request = json!({"success": [{"requestRange": {"key": self.record_key}}]});
+        loop {
+            let response = self
+                .http
+                .send_checked("kv/txn", &read_request, Retry::Yes)?;
+            let record = &response["responses"][0]["response_range"]["kvs"][0];
+            if self.change_own_record(record, &json!(delete_operations))? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Runs `operations` if `record`, as it was read, is of this store. Returns `false` if the record
+    /// has changed since.
+    fn change_own_record(&mut self, record: &Value, operations: &Value) -> Result<bool> {
+        let text = decode_text(&record["value"]).unwrap_or_default();
+        check_store(text.as_bytes(), self.subject())?;
+        let revision = parse_u64(&record["mod_revision"])?.to_string();
+        let guard = json!([{"key": self.record_key, "target": "MOD", "result": "EQUAL", "modRevision": revision}]);
+        let request = json!({"compare": guard, "success": operations});
+        Ok(self.http.send_checked("kv/txn", &request, Retry::Yes)?["succeeded"] == true)
+    }
+
+    fn subject(&self) -> Subject<'_> {
+        Subject {
+            resource: &self.resource,
+            members: &self.members,
+            store: self.store.as_deref(),
+        }
     }
 
     /// The notes by name, as of the last read of the record.
@@ -312,7 +337,7 @@ impl Etcd {
         swap: &Swap,
         further_operations: &[Value],
     ) -> Result<(u64, Value)> {
-        let encoded_record = encode_record(&swap.record, &self.members, &self.resource)?;
+        let encoded_record = encode_record(&swap.record, self.subject())?;
         let mut operations = vec![
             json!({"requestPut": {"key": self.record_key, "value": encode_base64(encoded_record)}}),
         ];
@@ -419,7 +444,7 @@ impl Engine for Etcd {
         };
         let revision = parse_u64(&record["mod_revision"])?;
         self.http.check_record_revision(revision)?;
-        let record = decode_record(&record["value"], &self.members, &self.resource)?;
+        let record = decode_record(&record["value"], self.subject())?;
         Ok(Some(versioned_record(
             record,
             revision,

@@ -31,6 +31,7 @@ pub struct EtcdOptions {
     pub(super) preferred_leader: Option<String>,
     pub(super) known_cluster: Option<Known>,
     pub(super) machine_id: Option<String>,
+    pub(super) store: Option<String>,
 }
 
 impl EtcdOptions {
@@ -49,12 +50,20 @@ impl EtcdOptions {
             shared_endpoint_index: Arc::default(),
             address_cache: AddressCache::default(),
             machine_id: None,
+            store: None,
         }
     }
 
     /// The prefix of all keys. If two clusters of nodes use one etcd, they need different prefixes.
     pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
         self.prefix = prefix.into();
+        self
+    }
+
+    /// The identity of the store, such as the UUID of its file system. [`Etcd`](super::Etcd) writes
+    /// it into the record, and neither uses nor deletes a record that names another store.
+    pub fn store(mut self, id: impl Into<String>) -> Self {
+        self.store = Some(id.into());
         self
     }
 

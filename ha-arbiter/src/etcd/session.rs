@@ -167,8 +167,10 @@ enum Task {
     ReadRecordToForget,
     /// The second step of [`Session::forget`], which replaces this record by a note.
     ForgetRecord(KeyEntry),
-    /// Deletes the record without keeping it, for [`Session::discard`].
-    DiscardRecord,
+    /// The read that shows whose record `DiscardRecord` would delete.
+    ReadRecordToDiscard,
+    /// Deletes the record of this revision without keeping it, for [`Session::discard`].
+    DiscardRecord(u64),
 }
 
 #[derive(Debug)]
@@ -240,6 +242,13 @@ impl<T> Session<T> {
         Ok(())
     }
 
+    /// Sets the identity of a resource's store, as [`EtcdOptions::store`](super::EtcdOptions::store) does.
+    pub fn set_store(&mut self, resource: &str, id: &str) {
+        if let Some(resource) = self.resources.get_mut(resource) {
+            (resource.store, resource.has_unparsed_changes) = (Some(id.to_owned()), true);
+        }
+    }
+
     /// Removes a resource, and deletes those of its keys that are on the node's lease.
     pub fn remove(&mut self, resource: &str) {
         self.removed_resources
@@ -269,7 +278,7 @@ impl<T> Session<T> {
     /// [`Etcd::discard`](super::Etcd::discard) performs it. The event is the same as for
     /// [`forget`](Self::forget).
     pub fn discard(&mut self, now: Duration, resource: &str, tag: T) {
-        self.queue_task(now, resource, tag, Task::DiscardRecord);
+        self.queue_task(now, resource, tag, Task::ReadRecordToDiscard);
     }
 
     /// Ends this session's lease on one resource now, and leaves the record as it is.
@@ -288,6 +297,10 @@ impl<T> Session<T> {
         let Some(resource) = self.resources.get_mut(resource) else {
             return;
         };
+        // The notes beside another store's record are that store's too.
+        if resource.is_own_record.is_err() && (text.is_none() || lifetime != Lifetime::Node) {
+            return;
+        }
         let previous_text = resource.notes_on_node_lease.remove(&key);
         if let (Some(new_text), Lifetime::Node) = (&text, lifetime) {
             resource
@@ -581,7 +594,9 @@ impl<T> PendingTask<T> {
     fn is_read(&self) -> bool {
         matches!(
             self.task,
-            Task::Request(Request::Observe | Request::Renew(_)) | Task::ReadRecordToForget
+            Task::Request(Request::Observe | Request::Renew(_))
+                | Task::ReadRecordToForget
+                | Task::ReadRecordToDiscard
         )
     }
 

@@ -123,8 +123,15 @@ impl<T> Session<T> {
                 continue;
             }
             let result = match (&pending.task, &resource.record) {
-                // An `Unfit` error, such as a restore from a backup, fails every task. Other errors
-                // do not, so that `forget` can delete a record that cannot be parsed.
+                (_, Err(error)) if resource.is_own_record.is_err() => Err(error.clone()),
+                (Task::ReadRecordToDiscard, _) => {
+                    let record = self.mirror.get(&resource.key(RECORD_KEY));
+                    pending.task = Task::DiscardRecord(record.map_or(0, |record| record.revision));
+                    self.pending_tasks.push(pending);
+                    continue;
+                }
+                // An `Unfit` error, such as a restore from a backup, fails every other task. Other
+                // errors do not, so that `forget` can delete a record that cannot be parsed.
                 (_, Err(error)) if error.kind() == ErrorKind::Unfit => Err(error.clone()),
                 (Task::ReadRecordToForget, _) => match self.mirror.get(&resource.key(RECORD_KEY)) {
                     Some(record) => {

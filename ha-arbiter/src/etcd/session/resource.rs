@@ -17,7 +17,7 @@ use super::config::SessionConfig;
 use super::mirror::KeyMirror;
 use crate::error::Result;
 use crate::etcd::call::{Header, KeyEntry};
-use crate::etcd::wire::parse_record;
+use crate::etcd::wire::{Subject, check_store, parse_record, store_of};
 use crate::etcd::{
     FORGOTTEN, Known, NOTES_PREFIX, Note, OWNER_KEY, RECORD_KEY, RESTORED_KEY, http, suitability,
     versioned_record,
@@ -29,6 +29,10 @@ use crate::record::VersionedRecord;
 pub(super) struct Resource {
     pub(super) name: Arc<str>,
     pub(super) members: Members,
+    /// The store's identity. A node that was not given it keeps the one in its nodes' record.
+    pub(super) store: Option<String>,
+    /// Fails if the record was that of another store when it was last parsed.
+    pub(super) is_own_record: Result<()>,
     /// The etcd cluster's identity and the newest revisions seen, which reveal another cluster or a
     /// restore.
     pub(super) known_cluster: Option<Known>,
@@ -76,6 +80,8 @@ impl Resource {
             },
             None => Resource {
                 name: name.into(),
+                store: None,
+                is_own_record: Ok(()),
                 members,
                 known_cluster: known,
                 known_cluster_before_read: None,
@@ -96,6 +102,14 @@ impl Resource {
 
     pub(super) fn key(&self, name: &str) -> Arc<str> {
         [&self.name, "/", name].concat().into()
+    }
+
+    pub(super) fn subject(&self) -> Subject<'_> {
+        Subject {
+            resource: &self.name,
+            members: &self.members,
+            store: self.store.as_deref(),
+        }
     }
 
     pub(super) fn is_etcd_restored_from_backup(&self) -> bool {
@@ -209,6 +223,10 @@ impl Resource {
             ));
         }
         self.owner_key_exists = self.owner_entry.is_some();
+        let record_bytes = record.map_or(&[][..], |entry| entry.value.as_bytes());
+        self.is_own_record = check_store(record_bytes, self.subject());
+        self.is_own_record.clone()?;
+        self.store = self.store.take().or_else(|| store_of(record_bytes));
         validation_result?;
         let deleted_record_note_revision = notes.get(FORGOTTEN).map(|note| note.revision);
         self.record_revision = record
@@ -221,7 +239,7 @@ impl Resource {
         let Some(entry) = record else {
             return Ok(None);
         };
-        let record = parse_record(entry.value.as_bytes(), &self.members, &self.name)?;
+        let record = parse_record(record_bytes, self.subject())?;
         Ok(Some(versioned_record(
             record,
             entry.revision,

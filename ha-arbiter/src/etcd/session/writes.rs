@@ -190,7 +190,7 @@ fn build_etcd_write(
     let deleted_record_note_key = [NOTES_PREFIX, FORGOTTEN].concat();
     let delete_operation = |name: &str| Operation::Delete(resource.key(name));
     let put_record = |swap: &Swap| {
-        encode_record(&swap.record, &resource.members, &resource.name)
+        encode_record(&swap.record, resource.subject())
             .map(|value| Operation::Put(resource.key(RECORD_KEY), value.into(), None))
     };
     let (expected_revision, operations) = match task {
@@ -232,8 +232,8 @@ fn build_etcd_write(
                 ],
             )
         }
-        Task::DiscardRecord => (
-            None,
+        Task::DiscardRecord(revision) => (
+            Some(*revision),
             [
                 RECORD_KEY,
                 OWNER_KEY,
@@ -243,7 +243,7 @@ fn build_etcd_write(
             .map(delete_operation)
             .into(),
         ),
-        Task::Request(_) | Task::ReadRecordToForget => return Ok(None),
+        Task::Request(_) | Task::ReadRecordToForget | Task::ReadRecordToDiscard => return Ok(None),
     };
     let guard = expected_revision.map(|revision| (resource.key(RECORD_KEY), revision));
     Ok(Some(Change { guard, operations }))
