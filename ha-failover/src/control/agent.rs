@@ -40,7 +40,7 @@ pub use records::{
 pub(crate) use refusal::{frozen, in_charge};
 pub(crate) use reload::reload_agent;
 pub use reload::{reread_placement, stale_placement};
-pub use resource_status::{AgentState, FailoverTimes, ResourceStatus, SwitchoverReply};
+pub use resource_status::{AgentState, FailoverTimes, Obstacle, ResourceStatus, SwitchoverReply};
 
 /// The reason in the operation journal for what the agent does while no node has failed.
 #[doc(hidden)]

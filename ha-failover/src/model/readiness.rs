@@ -13,14 +13,12 @@ use crate::base::finding::{Code, Finding};
 pub(crate) use configuration::missing_container;
 pub use configuration::{addresses, bridges, drbd_conf, nested_stores, placed_bridges};
 
-/// What a finding keeps a node from doing. Each level includes those before it, from `Switchover` on.
+/// What a finding keeps a node from doing. Each level includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Blocks {
     /// It only degrades the status.
     Nothing,
-    /// The agent would not fail over; an operator can.
-    Automatic,
     /// A planned switchover: the service would start, but be unprotected.
     Switchover,
     /// A failover to the node.
@@ -121,13 +119,13 @@ pub const TABLE: &[Rule] = table! {
     ContainerConfig                Container  ContainerConfig,
     ContainerMissing               Container  ContainerConfig,
     RequirementMissing             Container  Requirements,
+    AgentRefuses                   Failover   NodeConfig,
     DataMayBeStale                 Failover   Mount,
     FenceDeviceUnusable            Failover   FenceDevice,
     FreshnessNotProved             Failover   NodeConfig,
     NoQuorum                       Failover   NodeConfig,
     NotAtBoot                      Switchover NodeConfig,
     SharedSecretDiffers            Switchover NodeConfig,
-    AgentRefuses                   Automatic  NodeConfig,
     AgentWarns                     Nothing    NodeConfig,
     ContainerAutostart             Nothing    ContainerConfig "autostart",
     DiskUnusable                   Nothing    NodeConfig,

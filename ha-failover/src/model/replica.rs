@@ -242,7 +242,8 @@ impl Drbd {
 
     /// Whether this node has begun a data generation that no peer is known to have. DRBD keeps that
     /// fact in its metadata, as a bitmap UUID, until this node has seen the end of a resync.
-    pub(crate) fn has_own_generation(&self) -> bool {
+    #[must_use]
+    pub fn has_own_generation(&self) -> bool {
         let lacks_own_generation =
             |peer: &PeerFacts| peer.volumes.values().any(|v| v.lacks_generation);
         self.copies().next().is_some() && self.copies().all(|(_, peer)| lacks_own_generation(peer))

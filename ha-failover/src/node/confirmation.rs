@@ -170,11 +170,9 @@ impl Node {
                 self.await_exchange(look.begun, is_open);
             }
         }
-        let arrival = arrival();
-        let is_uncompared =
-            arrival.is_some_and(|it| it.has_followed_peer || drbd.primary_peer().is_some());
+        let is_uncompared = is_standby && self.awaits_comparison(drbd);
         let has_marker = is_standby && !markers.is_empty() && self.awaits_end_of_resync(drbd);
-        facts.replica_is_older = arrival.is_some_and(|it| it.is_older);
+        facts.replica_is_older = arrival().is_some_and(|it| it.is_older);
         facts.resync_unconfirmed = facts.replica_is_older
             || ((has_marker || is_uncompared) && self.needs_confirmation(drbd));
         facts.policy_unconfirmed = lacks_policy();
@@ -370,10 +368,24 @@ impl Node {
             && cib::managed(Path::new("/"), &self.resource.name, &self.name).is_none()
     }
 
-    fn awaits_end_of_resync(&self, drbd: &Drbd) -> bool {
-        self.markers(drbd)
-            .iter()
-            .any(|m| m.kind == MarkerKind::Target)
+    /// Whether this standby waits for the source of its last resync to confirm the end. Reads only
+    /// the runtime directory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_end_of_resync(&self, drbd: &Drbd) -> bool {
+        let is_target = |marker: &Marker| marker.kind == MarkerKind::Target;
+        drbd.role != Role::Primary && self.markers(drbd).iter().any(is_target)
+    }
+
+    /// Whether this standby looks current, but no peer has confirmed that it has not gone back in
+    /// time. Reads the state directory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_comparison(&self, drbd: &Drbd) -> bool {
+        let looks_current = drbd.primary_peer().is_some();
+        drbd.role != Role::Primary
+            && (self.generations().arrival())
+                .is_some_and(|it| looks_current || it.has_followed_peer || it.is_older)
     }
 
     fn await_markers(&self, drbd: &Drbd, markers: &[Marker], grace: Duration) {

@@ -144,6 +144,17 @@ fn file(state: &StateDir) -> PathBuf {
 }
 
 impl Node {
+    /// The UUID of the store's file system, if this node has ever had an UpToDate replica of it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn store_id(&self) -> Option<String> {
+        let on_disk = || {
+            let record = records(&self.state).remove(&self.resource.volume)?;
+            record.content.fsid().map(str::to_owned)
+        };
+        self.state.ledger().ok()?.fsid.or_else(on_disk)
+    }
+
     /// The detached disks that must not be attached with the metadata that they have.
     pub(super) fn disk_mismatches(
         &self,

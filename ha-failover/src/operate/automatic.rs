@@ -6,7 +6,7 @@ use super::reporter::{OBSERVE_TIMEOUT, Reporter};
 use crate::base::done::{Failure, FailureKind};
 use crate::base::finding::{Code, Finding, Refusal};
 use crate::control::agent;
-use crate::control::agent::{AgentState, Client, ResourceStatus};
+use crate::control::agent::{AgentState, Client, Obstacle, ResourceStatus};
 use crate::control::authority::SWITCH;
 use crate::control::cluster::Cluster;
 use crate::event::{EventBody, EventKind, EventRecord, Report};
@@ -121,6 +121,19 @@ pub(super) fn refuse_takeover(
         .or_else(while_down)
         .or_else(beside_active_node)
         .or_else(without_etcd)
+        .or_else(|| refuse_for_obstacle(name, status))
+}
+
+/// Refuses a takeover that the agent would never begin, because its replica may lack writes.
+fn refuse_for_obstacle(name: &str, status: &ResourceStatus) -> Option<Refusal> {
+    let obstacle = status.obstacle.as_ref();
+    let obstacle = obstacle.filter(|_| status.served_by.is_none())?;
+    let Obstacle { why, remedy } = obstacle;
+    Some(Refusal {
+        request: TAKEOVER.to_owned(),
+        resource: name.to_owned(),
+        findings: vec![Finding::error(Code::DataMayBeStale, name, why, remedy)],
+    })
 }
 
 /// Hands the operation to the agent, whose status was `before`, and waits for the result.
@@ -201,6 +214,9 @@ pub(super) fn follow(
         if !status.description().is_empty() && status.description() != progress {
             status.description().clone_into(&mut progress);
             reporter.emit(progress_event(cluster, name, &progress));
+        }
+        if let Some(refusal) = refuse_for_obstacle(name, &status).filter(|_| request == TAKEOVER) {
+            return reporter.refuse(refusal);
         }
         if let Some(target) = &target {
             if status.is_active_on(target) {

@@ -3,7 +3,7 @@
 use super::survey::{preflight_all, survey_node};
 use super::switch_planning::{require_node, switch_refusal};
 use crate::base::error::Result;
-use crate::base::finding::Refusal;
+use crate::base::finding::{Code, Finding, Refusal};
 use crate::control::cluster::Cluster;
 use crate::model::plan::settle;
 use crate::model::readiness::Blocks;
@@ -63,6 +63,23 @@ pub fn why(cluster: &Cluster, resource: &str, node: Option<&str>) -> Result<Elig
         let all = refused.get_or_insert_with(|| switch_refusal(resource, Vec::new()));
         all.findings.extend(findings);
         settle(&mut all.findings);
+    }
+    // Only the status has the agent's own reasons.
+    if refused.is_none() && resource.automatic.is_some() {
+        let (_, overviews) = status::survey(cluster, Some(&resource.name))?;
+        let problems = overviews.iter().flat_map(Overview::problems);
+        let findings: Vec<_> = problems
+            .filter(|it| it.code == Some(Code::AgentRefuses) && it.node.as_deref() == Some(node))
+            .map(|it| {
+                Finding::error(
+                    Code::AgentRefuses,
+                    node,
+                    &it.text,
+                    "see `failover-agent status` there",
+                )
+            })
+            .collect();
+        refused = (!findings.is_empty()).then(|| switch_refusal(resource, findings));
     }
     Ok(refused.map_or(Eligibility::CouldServe, Eligibility::CannotServe))
 }

@@ -111,15 +111,15 @@ impl NodeReport {
         let Some(facts) = &self.facts else {
             return self.unknown.clone();
         };
-        let warning =
-            self.warning(|blocks| blocks == Blocks::Automatic || blocks >= Blocks::Failover);
+        let warning = self.blocking_warning();
         let obstacle = self.obstacle(resource).map(|f| describe(&f, facts).text);
         obstacle.or_else(|| warning.map(|problem| problem.text.clone()))
     }
 
-    /// The first of its warnings that blocks at least so much.
-    fn warning(&self, blocks: impl Fn(Blocks) -> bool) -> Option<&Problem> {
-        self.warnings.iter().flatten().find(|p| blocks(p.blocks()))
+    /// The first of its warnings that blocks a failover.
+    fn blocking_warning(&self) -> Option<&Problem> {
+        let mut warnings = self.warnings.iter().flatten();
+        warnings.find(|problem| problem.blocks() >= Blocks::Failover)
     }
 
     /// Whether `verdict`, the cluster-wide one, already states the cause of this node's obstacle.
@@ -163,7 +163,7 @@ impl NodeReport {
             .collect();
         let running = facts.containers.values().filter(|c| c.running()).count();
         let obstacle = (!active).then(|| self.obstacle(resource)).flatten();
-        let warning = self.warning(|blocks| blocks >= Blocks::Failover);
+        let warning = self.blocking_warning();
         let warning =
             warning.filter(|p| !active && obstacle.is_none() && verdict.degraded.contains(&p.text));
         let diverged = !active && verdict.exit == exit::SPLIT_BRAIN;
@@ -291,7 +291,7 @@ pub(super) fn combine(resource: &Resource, reports: &[NodeReport]) -> Overview {
     let nodes: BTreeMap<_, _> = views.collect();
     let mut degraded = !verdict.degraded.is_empty();
     if let ([active], VerdictKind::Active, false) = (&active[..], verdict.kind(), io_suspended) {
-        let standbys = standbys(&nodes, reports, &verdict);
+        let standbys = standbys(&nodes, reports);
         verdict.set_summary(format!("{name} is active on {}{standbys}.", active.node));
         degraded |= nodes
             .values()
@@ -402,14 +402,7 @@ fn cluster_verdict(name: &str, reports: &[NodeReport], active: &[&NodeReport]) -
 }
 
 /// The summary's clauses about the standbys. The reasons are in [`Overview::problems`].
-fn standbys(nodes: &BTreeMap<String, View>, reports: &[NodeReport], verdict: &Verdict) -> String {
-    let is_manual = |node: &str| {
-        let warning = reports
-            .iter()
-            .find(|s| s.node == node)?
-            .warning(|blocks| blocks == Blocks::Automatic)?;
-        verdict.degraded.contains(&warning.text).then_some(())
-    };
+fn standbys(nodes: &BTreeMap<String, View>, reports: &[NodeReport]) -> String {
     let alarm = if nodes.values().any(View::could_serve) {
         ""
     } else {
@@ -417,9 +410,6 @@ fn standbys(nodes: &BTreeMap<String, View>, reports: &[NodeReport], verdict: &Ve
     };
     let replicas = nodes.iter().filter(|(_, view)| !view.tiebreaker);
     let clauses = replicas.filter_map(|(node, view)| match view.state() {
-        NodeState::Standby if is_manual(node).is_some() => {
-            Some(format!("; {node} would not take over automatically"))
-        }
         // A switchover is refused then.
         NodeState::Standby if !placement_differences(reports).is_empty() => {
             Some(format!("; {node} would take over with another placement"))

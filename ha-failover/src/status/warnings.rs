@@ -30,7 +30,9 @@ pub(super) fn warnings(
     let mut all: Vec<_> = troubles
         .map(|text| Problem::on(node, Code::AgentRefuses, text))
         .collect();
-    let risks = agent.into_iter().flat_map(|agent| agent.risks(node));
+    let risks = agent
+        .into_iter()
+        .flat_map(|agent| agent.risks(&resource.name, node, active));
     all.extend(risks.map(|text| Problem::on(node, Code::AgentWarns, text)));
     all.extend(
         facts

@@ -10,6 +10,7 @@ use super::resource_status::{AgentState, ResourceStatus};
 use crate::base::remedy::{Advice, Subcommand as Run, advice};
 use crate::control::cluster::Cluster;
 use crate::placement::{Resource, Watchdog};
+use crate::state::arbiter::by_hand;
 
 /// Whether the agent of a node can fail a resource over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +30,12 @@ pub struct Health {
     /// The record in etcd does not list this standby as up to date.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub outdated: bool,
+    /// Why this standby would not take over if the active node failed now, with the remedy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
+    /// The node is in manual mode, so an operator can take over without the agent.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub manual: bool,
     /// Whether a watchdog is usable; unset until one is first needed.
     pub watchdog: Option<bool>,
     /// The node does not become active without a watchdog.
@@ -88,7 +95,12 @@ impl Health {
         resources
             // No agent runs on a simulated node, and that of the host must not be asked.
             .filter(|r| r.needs_agent(cluster.name()) && !cluster.is_simulated())
-            .map(|r| (r.name.clone(), Health::from_statuses(r, &statuses)))
+            .map(|r| {
+                let mut health = Health::from_statuses(r, &statuses);
+                health.manual |=
+                    !health.runs && by_hand(&cluster.placement().local.state_dir, &r.name).exists();
+                (r.name.clone(), health)
+            })
             .collect()
     }
 
@@ -107,20 +119,36 @@ impl Health {
     #[doc(alias = "problems")]
     pub fn troubles(&self, node: &str) -> Vec<String> {
         let troubles = self.troubles_of("RESOURCE", node, false).into_iter();
-        troubles.map(|it| it.text).chain(self.risks(node)).collect()
+        let risks = self.risks("RESOURCE", node, false);
+        troubles.chain(risks).map(|it| it.text).collect()
     }
 
-    /// Describes what needs attention on `node`, although it would take over today.
-    pub(crate) fn risks(&self, node: &str) -> impl Iterator<Item = String> {
-        let blocked = self
-            .unheard
-            .iter()
-            .map(move |peer| blocked_heartbeat(peer, node));
-        self.engine_warning.clone().into_iter().chain(blocked)
+    /// Describes what needs attention on `node`, although it could take over today.
+    pub(crate) fn risks(&self, resource: &str, node: &str, active: bool) -> Vec<Advice> {
+        let mut all = Vec::new();
+        if self.manual {
+            all = self.reasons_not_to_act(resource, node, active);
+        }
+        let unprotected = self.unprotected.iter();
+        let unprotected = unprotected.map(|why| format!("failover-agent on {node}: {why}"));
+        let blocked = self.unheard.iter();
+        let blocked = blocked.map(|peer| blocked_heartbeat(peer, node));
+        let of_devices = self.fencing_failed.iter().chain(&self.engine_warning);
+        let risks = unprotected.chain(of_devices.cloned()).chain(blocked);
+        all.extend(risks.map(Advice::from));
+        all
     }
 
-    /// The same for a node that is `active`, or a standby.
+    /// Describes what keeps a standby from taking over, or an `active` node from recovering. In
+    /// manual mode the agent has no say in that.
     pub(crate) fn troubles_of(&self, resource: &str, node: &str, active: bool) -> Vec<Advice> {
+        if self.manual {
+            return Vec::new();
+        }
+        self.reasons_not_to_act(resource, node, active)
+    }
+
+    fn reasons_not_to_act(&self, resource: &str, node: &str, active: bool) -> Vec<Advice> {
         let mut all = Vec::new();
         let lacks = if active {
             "no automatic recovery on"
@@ -142,10 +170,8 @@ impl Health {
         if let Some(why) = self.engine.as_ref().or(self.no_record.as_ref()) {
             all.push(format!("{lacks} {node}: {why}").into());
         }
-        if self.outdated {
-            all.push(format!(
-                "{lacks} {node}: it is recorded as outdated. If that outlasts a resync, see `failover status` on the active node"
-            ).into());
+        if let Some(why) = &self.obstacle {
+            all.push(format!("{lacks} {node}: {why}").into());
         }
         if let Some(reason) = &self.disarmed {
             all.push(advice!(
@@ -159,10 +185,6 @@ impl Health {
                 Run::Resume.of(resource).on(node)
             ));
         }
-        if let Some(why) = &self.unprotected {
-            all.push(format!("failover-agent on {node}: {why}").into());
-        }
-        all.extend(self.fencing_failed.as_ref().map(Advice::from));
         if self.needs_watchdog && self.watchdog == Some(false) {
             all.push(
                 format!(
@@ -199,8 +221,9 @@ impl Health {
         let unheard = status.heartbeats.iter().filter(|(_, arrive)| !**arrive);
         Health {
             runs: true,
-            outdated: status.state == AgentState::StandbyNotReady
-                && status.why.as_deref() == Some("not-current"),
+            outdated: status.why.as_deref() == Some("not-current"),
+            manual: status.state == AgentState::Manual,
+            obstacle: status.obstacle.as_ref().map(ToString::to_string),
             unheard: unheard.map(|(peer, _)| peer.clone()).collect(),
             served_elsewhere: status.served_by.is_none()
                 && status.why.as_deref() == Some("not-current")

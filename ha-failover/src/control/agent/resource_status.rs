@@ -1,6 +1,7 @@
 //! What the agent reports about one resource.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -69,9 +70,28 @@ pub struct ResourceStatus {
     /// Whether the heartbeats of each peer arrive. A peer is missing until that is known, and while it is down.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub heartbeats: BTreeMap<String, bool>,
+    /// Why this standby would not take over if the active node failed now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<Obstacle>,
     /// The client lease has ended, so the containers are off the network.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub isolated: bool,
+}
+
+/// Why a standby would not take over.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct Obstacle {
+    /// The cause.
+    pub why: String,
+    /// What an operator can do about it.
+    pub remedy: String,
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.why, self.remedy)
+    }
 }
 
 /// What the agent of a node is doing with a resource.
