@@ -5,7 +5,7 @@ use std::time::Duration;
 use ha_arbiter::etcd::{Etcd, EtcdOptions};
 use ha_arbiter::{Engine, ErrorKind, Members};
 use ha_failover::runtime::resolve;
-use ha_failover::{Cluster, agent};
+use ha_failover::{Cluster, Node, agent};
 
 use crate::config::{ArbiterConfig, automatic, etcd_options};
 use crate::error::Result;
@@ -24,7 +24,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// # Errors
 ///
 /// [`AlreadyRunning`](crate::ErrorKind::AlreadyRunning) if an agent on this node manages it,
-/// [`Etcd`](crate::ErrorKind::Etcd) if the record cannot be deleted, and
+/// [`Etcd`](crate::ErrorKind::Etcd) if the record cannot be deleted or is that of another store, and
 /// [`Config`](crate::ErrorKind::Config) if the resource does not use etcd.
 pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<()> {
     let is_released = agent::Client::default()
@@ -46,7 +46,7 @@ pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<(
         let facts = node.facts()?;
         delete_record(
             &ArbiterConfig::new(node.resource(), &facts)?,
-            &etcd_options(automatic(node.resource())?, cluster.name())?,
+            &store_options(cluster, &node)?,
             &files,
             cluster.name(),
         )?
@@ -59,6 +59,7 @@ pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<(
             has_all
         },
     )?;
+    files.clear_disk_failed()?;
     // No peer takes over by itself any more.
     ha_failover::silence::reconnect(node.resource())?;
     files.set_manual_marker(Some(""))?;
@@ -79,20 +80,27 @@ pub fn discard_abandoned(cluster: &Cluster, resource: &str) -> Result<()> {
         state_dir: &placement.local.state_dir,
         store: resource,
     };
-    let placed = placement.resource(resource)?;
-    let (members, options) = (
-        Members::new(placed.data_nodes())?,
-        etcd_options(automatic(placed)?, me)?,
-    );
+    let node = cluster.node(resource)?;
+    let members = Members::new(node.resource().data_nodes())?;
+    let options = store_options(cluster, &node)?;
     let is_due = || files.is_abandoned() && agent::status(resource).is_none();
     while is_due() {
         let etcd = Etcd::connect(options.clone(), resource, members.clone(), me);
-        if etcd.is_ok_and(|mut etcd| is_due() && etcd.discard().is_ok()) {
-            return files.set_abandoned(false);
+        match etcd.and_then(|mut etcd| is_due().then(|| etcd.discard()).transpose()) {
+            Ok(Some(())) => return files.set_abandoned(false),
+            Err(e) if e.kind() == ErrorKind::Config => return Err(e.into()),
+            _ => std::thread::sleep(RETRY),
         }
-        std::thread::sleep(RETRY);
     }
     Ok(())
+}
+
+fn store_options(cluster: &Cluster, node: &Node) -> Result<EtcdOptions> {
+    let options = etcd_options(automatic(node.resource())?, cluster.name())?;
+    Ok(node
+        .store_id()
+        .into_iter()
+        .fold(options, EtcdOptions::store))
 }
 
 /// Returns whether this node has every acknowledged write, if the record can tell.
@@ -113,7 +121,7 @@ fn delete_record(
             Ok(etcd.forget()?.map(|current| current.contains(config.me)))
         }
         Err(e) if e.kind() == ErrorKind::Silent => Err(e.into()),
-        // The record of another cluster, or of a backup, says nothing about the data.
+        // The record in another etcd, or from a backup, says nothing about the data.
         _ => {
             etcd.discard()?;
             files.set_abandoned(false)?;

@@ -16,13 +16,13 @@ use crate::host::{EngineSetup, EtcdSetup, FenceSetup, FlapCounts, QuorumSetup, S
 #[derive(Default)]
 pub(crate) struct Saved {
     pub(crate) machine: Option<String>,
+    pub(crate) store: Option<String>,
     pub(crate) renewed: Option<Duration>,
     pub(crate) known: Option<Known>,
     pub(crate) manual_marker: Option<String>,
     pub(crate) abandoned: bool,
     pub(crate) counted: Counted,
     pub(crate) flaps: FlapCounts,
-    pub(crate) disk_failed: bool,
 }
 
 /// An unusable configuration is no reason to leave an active store without its deadlines.
@@ -72,6 +72,7 @@ pub(crate) fn store_setup(
             me: config.me,
             config: config.setup,
             machine: saved.machine,
+            store: saved.store,
             renewed: saved.renewed,
             known: saved.known,
             manual_marker: saved.manual_marker,
@@ -92,7 +93,6 @@ pub(crate) fn store_setup(
             .is_some_and(|open| open.request != "restart"),
         handed_back: ledger.handed_back,
         flaps: saved.flaps,
-        disk_failed: saved.disk_failed,
         fault,
     })
 }

@@ -138,7 +138,6 @@ pub(crate) enum StateFile {
     },
     ClearManualMarker,
     ClearAbandoned,
-    DiskFailed(bool),
 }
 
 #[derive(Debug)]

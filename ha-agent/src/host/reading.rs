@@ -26,6 +26,8 @@ pub(crate) struct StoreReading {
     pub(crate) drbd: Arc<Drbd>,
     /// Includes every event from before `drbd` was read.
     pub(crate) counts: EventCounts,
+    /// The source of the last resync has not confirmed that it knows of its end. Read after `drbd`.
+    pub(crate) resync_unconfirmed: bool,
     /// `None` unless it was requested and could be read in time.
     pub(crate) local: Option<LocalState>,
 }
@@ -37,8 +39,9 @@ pub(crate) struct EventCounts {
     pub(crate) losses: u64,
     /// Connections that were made to nodes with a disk.
     pub(crate) meetings: u64,
-    /// The handler `after-resync-target` is running, which delays the report to the sync source.
-    pub(crate) held_back: bool,
+    /// Grows whenever the local disk is behind, or is lost while DRBD can continue on a peer's.
+    /// Missed events count as one.
+    pub(crate) lapses: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -66,8 +69,6 @@ pub(crate) struct Announced {
     pub(crate) quorum: bool,
     /// All local disks are UpToDate or Consistent.
     pub(crate) disks_usable: bool,
-    /// A local disk has failed, or is detached.
-    pub(crate) disk_lost: bool,
     /// The number of connected peers whose disks are all UpToDate.
     pub(crate) current_peers: usize,
 }

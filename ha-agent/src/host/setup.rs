@@ -31,8 +31,6 @@ pub(crate) struct StoreSetup {
     /// The agent must not bring DRBD up.
     pub(crate) handed_back: bool,
     pub(crate) flaps: FlapCounts,
-    /// The local disk has missed writes.
-    pub(crate) disk_failed: bool,
     /// Why the configuration is unusable. The store is active, so it is supervised by the kernel's settings.
     pub(crate) fault: Option<String>,
 }
@@ -51,6 +49,8 @@ pub(crate) struct EtcdSetup {
     pub(crate) me: Node,
     pub(crate) config: Arc<Config>,
     pub(crate) machine: Option<String>,
+    /// The UUID of the store's file system, if this node knows it.
+    pub(crate) store: Option<String>,
     /// The last renewal by an earlier process of this boot.
     pub(crate) renewed: Option<Duration>,
     pub(crate) known: Option<Known>,

@@ -70,6 +70,47 @@ fn disk_failure_after_a_resync_during_an_etcd_outage_loses_no_write() {
 }
 
 #[test]
+fn a_disk_whose_failure_was_recorded_nowhere_does_not_start_alone_after_a_power_cut() {
+    for failed in [0, 1] {
+        for obstacle in [StateDirFull, AgentDown, AgentFrozen] {
+            let steps = [
+                (EtcdDown, 0, 10, Some(30)),
+                (obstacle, failed, 11, Some(30)),
+                (DiskFailed, failed, 12, Some(16)),
+                (PowerLoss, failed, 15, Some(30)),
+                (PowerLoss, 1 - failed, 15, None),
+            ];
+            holds(PAIR, &steps);
+        }
+    }
+}
+
+#[test]
+fn a_standby_whose_resync_was_not_confirmed_does_not_take_over_even_after_a_reboot() {
+    let steps = [
+        (EtcdDown, 0, 10, Some(90)),
+        (IsolatedAfterResync, 0, 11, None),
+        (Reboot, 1, 12, None),
+        (PowerLoss, 0, 80, None),
+    ];
+    holds(PAIR, &steps);
+    holds(
+        PAIR,
+        &[&steps[..], &[(PowerLoss, 1, 81, Some(85))]].concat(),
+    );
+}
+
+#[test]
+fn no_record_is_created_while_the_standby_has_not_left_manual_mode() {
+    for obstacle in [EtcdUnreachable, AgentDown, StateDirFull, StateDirHung] {
+        holds(
+            PAIR,
+            &[(ManualMode, 0, 10, Some(40)), (obstacle, 1, 35, Some(80))],
+        );
+    }
+}
+
+#[test]
 fn losing_client_and_replication_links_of_the_active_node_at_once_causes_no_split_brain() {
     holds(PAIR, &[(CablePulled, 0, 10, None)]);
 }
@@ -89,7 +130,7 @@ fn service_recovers_when_its_missing_dependency_returns() {
 fn service_recovers_if_the_standby_loses_power_before_its_promotion() {
     holds(
         PAIR,
-        &[(PowerLoss, 0, 10, Some(60)), (PowerLoss, 1, 40, None)],
+        &[(Isolated, 0, 10, Some(60)), (PowerLoss, 1, 40, None)],
     );
 }
 

@@ -49,6 +49,7 @@ impl World {
             }
         }
         for at in self.nodes_of(store) {
+            self.follow_replica(at);
             let mut visible = self[at].drbd;
             for peer in &mut visible.peers {
                 (peer.broken, peer.handler) = (false, None);
@@ -58,6 +59,45 @@ impl World {
             }
         }
         self.serve_clients(store);
+    }
+
+    /// Updates what DRBD's metadata, its events and its handlers keep of the replica's state.
+    fn follow_replica(&mut self, at: At) {
+        let replica = &mut self[at];
+        let Drbd {
+            disk,
+            peers,
+            primary,
+            ..
+        } = replica.drbd;
+        for (ahead, peer) in replica.ahead_of.iter_mut().zip(peers) {
+            let has_caught_up = peer.connection.is_some() && peer.disk == UP_TO_DATE;
+            if *ahead && disk.is_some() && has_caught_up {
+                (*ahead, replica.facts) = (false, None);
+            }
+        }
+        let is_connected = peers.iter().any(|peer| peer.connection.is_some());
+        let misses_writes = disk.map_or(is_connected, |disk| disk < Disk::Consistent);
+        replica.events.lapses += u64::from(misses_writes);
+        replica.unconfirmed.take_if(|_| primary);
+    }
+
+    /// The Primary answers, or any peer if there is none and all are connected.
+    pub(super) fn confirm_resync(&mut self, at: At, id: u64) {
+        if self[at].unconfirmed != Some(id) {
+            return;
+        }
+        let has_no_primary = self.live_peers(at).all(|peer| !self[peer].drbd.primary);
+        let confirms = |peer: At| {
+            let counts = self[peer].drbd.primary || (has_no_primary && self.sees_all(at));
+            let seen = self[peer].drbd.peers[at.node];
+            counts && seen.is_live() && seen.disk == UP_TO_DATE
+        };
+        if self.live_peers(at).any(confirms) {
+            self[at].unconfirmed = None;
+        } else {
+            self.after(SECOND, Event::AskConfirmation(at, id));
+        }
     }
 
     pub(super) fn announce(&mut self, at: At) {
@@ -339,7 +379,7 @@ impl World {
             self[at].drbd.generation = self[source].drbd.generation;
             if self[at].resync.is_none_or(|(_, from)| from != source.node) {
                 let id = self.new_id();
-                self[at].resync = Some((id, source.node));
+                (self[at].resync, self[at].unconfirmed) = (Some((id, source.node)), Some(id));
                 self.between(200, 4 * SECOND, Event::ResyncEnds(at, id));
             }
         } else if disk == INCONSISTENT {
@@ -359,6 +399,7 @@ impl World {
             return self.after(SECOND, Event::ResyncEnds(at, id));
         }
         (self[at].resync, self[at].drbd.disk) = (None, UP_TO_DATE);
+        self.between(20, 300, Event::AskConfirmation(at, id));
         let trap = self
             .active_faults()
             .find(|fault| fault.kind == Kind::IsolatedAfterResync && fault.node == source);
@@ -551,7 +592,7 @@ impl World {
             .peers
             .iter_mut()
             .for_each(|peer| peer.standalone = true);
-        (replica.resync, replica.handshake) = (None, None);
+        (replica.resync, replica.unconfirmed, replica.handshake) = (None, None, None);
         replica.events.losses += 1;
     }
 }

@@ -83,12 +83,12 @@ impl World {
         let (replica, boot) = (&self[at], self.machines[at.node].boots);
         let recall = |(generation, saved_in)| Counted::recalled(generation, saved_in == boot);
         let saved = Saved {
+            store: Some(format!("store{}", at.store)),
             renewed: replica.volatile.renewed,
             known: replica.files.known,
             manual_marker: replica.files.manual_marker.clone(),
             counted: replica.files.vote.map(recall).unwrap_or_default(),
             flaps: replica.files.flaps.clone(),
-            disk_failed: replica.files.disk_failed,
             ..Saved::default()
         };
         let setup =
@@ -197,6 +197,7 @@ impl World {
                     StoreReading {
                         drbd,
                         counts: self[at].events,
+                        resync_unconfirmed: self[at].unconfirmed.is_some(),
                         local,
                     },
                 );
@@ -307,6 +308,7 @@ impl World {
                 && !peer.wedged
                 && !Regression::VerifyIsResync.is_active();
         }
+        volume.lacks_generation = self[at].drbd.disk.is_some() && self[at].ahead_of[node];
         facts.volumes.insert(0, volume);
         facts
     }

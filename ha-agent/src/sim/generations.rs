@@ -41,6 +41,9 @@ impl World {
         for at in reached {
             self[at].drbd.generation = generation;
             self[at].facts = None;
+            for peer in &left {
+                self[at].ahead_of[peer.node] = true;
+            }
         }
     }
 

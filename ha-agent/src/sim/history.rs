@@ -206,6 +206,7 @@ impl World {
                 self.end_resync(at, id);
                 self.settle(at.store);
             }
+            Event::AskConfirmation(at, id) => self.confirm_resync(at, id),
             Event::Enforce => {
                 self.count_etcd_members();
                 (0..self.cluster.nodes()).for_each(|node| self.enforce_deadlines(node));

@@ -68,7 +68,6 @@ impl Host for SimHost<'_> {
                 .iter()
                 .filter(|peer| peer.connection.is_some() && peer.disk == Some(Disk::UpToDate))
                 .count(),
-            disk_lost: drbd.up && drbd.disk.is_none(),
             disks_usable: matches!(drbd.disk, Some(Disk::UpToDate | Disk::Consistent)),
         })
     }

@@ -390,7 +390,6 @@ impl World {
             }
             StateFile::ClearManualMarker => files.manual_marker = None,
             StateFile::ClearAbandoned => {}
-            StateFile::DiskFailed(failed) => files.disk_failed = *failed,
         }
     }
 }

@@ -2,15 +2,14 @@
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Limit {
-    /// A write is lost.
-    UnmarkedDisk,
+    /// A write is lost, after an operator has switched DRBD's protection off.
     UnrecordedSetting,
-    UnreportedResync,
     /// Two nodes answer.
     UnguardedNode,
     UndetectedIsolation,
     /// The service is down although a capable node exists.
     OutdatedReplica,
+    UncomparedReplica,
     ImpairedAgent,
     VoteInDoubt,
     TooManyFailovers,
@@ -25,13 +24,12 @@ const QUORUM: &str = "automatic-failover/quorum.md";
 
 /// Each limit with its page, the beginning of its row there, and the most histories in 10 000 that may meet it.
 #[rustfmt::skip]
-pub(super) const ALL: [(Limit, &str, &str, u64); 11] = [
-    (Limit::UnmarkedDisk,        LIMITS, "**A failed disk is marked only by its own agent**", 3),
-    (Limit::UnrecordedSetting,   LIMITS, "**An unsafe setting ends failover only once etcd has recorded it**", 20),
-    (Limit::UnreportedResync,    LIMITS, "**The target of a resync finishes before its source knows it.**", 3),
+pub(super) const ALL: [(Limit, &str, &str, u64); 10] = [
+    (Limit::UnrecordedSetting,   LIMITS, "**Switching DRBD's protection off under a running agent**", 20),
     (Limit::UnguardedNode,       LIMITS, "**A dead or frozen agent cannot stop its isolated node**", 15),
     (Limit::UndetectedIsolation, QUORUM, "an isolated node runs until it detects the loss", 130),
-    (Limit::OutdatedReplica,     LIMITS, "**A replica that is recorded as outdated needs its peers**", 140),
+    (Limit::OutdatedReplica,     LIMITS, "**A replica that is recorded as outdated needs its peers**", 110),
+    (Limit::UncomparedReplica,   LIMITS, "**A replica that cannot rule out missed writes needs its peers**", 150),
     (Limit::ImpairedAgent,       LIMITS, "**A connected node keeps its store while its agent cannot act**", 200),
     (Limit::VoteInDoubt,         QUORUM, "a replica that loses its peer during the wait after a resync", 15),
     (Limit::TooManyFailovers,    LIMITS, "**Failovers to one node are limited**", 3),

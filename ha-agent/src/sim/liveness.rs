@@ -226,6 +226,9 @@ impl World {
             return (is_apart && in_doubt).then_some(Limit::VoteInDoubt);
         }
         let (record, standing) = (self.record(at.store)?, &replica.standing);
+        if !self.sees_all(at) && self.cannot_rule_out_missed_writes(at) {
+            return Some(Limit::UncomparedReplica);
+        }
         let can_compare = self.sees_all(at)
             && self.live_peers(at).all(|peer| !self[peer].drbd.primary)
             && self
@@ -235,6 +238,18 @@ impl World {
             && standing.rightly_outdated
             && standing.in_sync_for < TIME_TO_RECORD;
         (standing.needs_peers || (is_outdated && !can_compare)).then_some(Limit::OutdatedReplica)
+    }
+
+    /// Whether the replica's resync is unconfirmed, or no running agent has seen its disk UpToDate.
+    fn cannot_rule_out_missed_writes(&self, at: At) -> bool {
+        let replica = &self[at];
+        let process = self.machines[at.node].process.as_ref();
+        let was_watched = process
+            .is_some_and(|it| replica.standing.current_at > it.started_at + SECOND)
+            && !self.had(at.node, AGENT_OUT.and(JOBS_IMPAIRED), self.now);
+        let is_ahead = self.peers_of(at).all(|peer| replica.ahead_of[peer.node]);
+        replica.unconfirmed.is_some()
+            || (replica.drbd.disk == Some(Disk::Consistent) && !was_watched && !is_ahead)
     }
 
     /// Whether `peer` has the store, or stalls its writes, and its agent cannot change that.

@@ -5,14 +5,11 @@ use serde::Deserialize;
 
 use super::drbd::UP_TO_DATE;
 use super::limits::Limit;
-use super::scenario::{AGENT_OUT, Kind, Kinds, NO_ETCD, NODES, SECOND, UNSAFE_SETTINGS};
+use super::scenario::{Kind, Kinds, Millis, NODES, SECOND, UNSAFE_SETTINGS};
 use super::world::{At, Verdict, World, node_index};
 
 /// The seconds that a working owner has to correct the record. With a slow etcd it has twice as many.
 pub(super) const TIME_TO_RECORD: u64 = 10;
-
-/// The seconds that a working agent has to mark its failed disk.
-const TIME_TO_MARK: u64 = 3;
 
 const KEYS: [&str; 3] = ["r0/record", "r1/record", "r2/record"];
 
@@ -43,11 +40,11 @@ pub(super) struct Standing {
     pub(super) disk_lost: bool,
     /// Its peers may have written without its disk, and it has not been in sync with all of them since.
     pub(super) needs_peers: bool,
+    /// When its disk was last UpToDate and confirmed.
+    pub(super) current_at: Millis,
     /// For how long a working owner could have removed it from the record, and added it.
     stale_for: u64,
     pub(super) in_sync_for: u64,
-    /// For how long its own agent could have marked the lost disk.
-    unmarked_for: u64,
     /// For how long its agent, as the owner, could have acted on an unsafe setting.
     unsafe_for: u64,
     /// The protocol had to remove it from the record.
@@ -84,6 +81,10 @@ impl World {
         let record = self.record(store);
         self.log(writer.node, format_args!("r{store} etcd: {record:?}"));
         for at in self.nodes_of(store) {
+            // Its `takeover` would not know of writes that the owner acknowledges alone.
+            if before.is_none() && record.is_some() && self[at].files.manual_marker.is_some() {
+                self.conclude(at, Verdict::RecordBesideManualMode);
+            }
             let listed = |record: Option<Record>| record.is_some_and(|r| r.current[at.node]);
             if listed(before) && !listed(record) {
                 self[at].standing.rightly_outdated = self.must_outdate(writer, at);
@@ -119,23 +120,12 @@ impl World {
         self[at].standing.omitted = Some(omission);
     }
 
-    /// The limit under which a replica can become active without a write.
+    /// The limit under which a replica can become active without a write. Only an operator's override excuses that.
     pub(super) fn excuses_loss(&self, at: At) -> Option<Limit> {
-        let standing = &self[at].standing;
         let unsafe_for = self.peers_of(at).map(|peer| self[peer].standing.unsafe_for);
-        let obstacles = NO_ETCD.and(AGENT_OUT).and(Kind::EtcdLossy.into());
-        let mut peers = self.peers_of(at);
-        let could_not_record = peers.any(|peer| self.had(peer.node, obstacles, self.now));
-        match standing.omitted.filter(|_| self.cluster.uses_etcd())? {
-            Omission::DiskLost if standing.unmarked_for <= TIME_TO_MARK => {
-                Some(Limit::UnmarkedDisk)
-            }
-            Omission::UnsafeSetting if unsafe_for.max() <= Some(TIME_TO_RECORD) => {
-                Some(Limit::UnrecordedSetting)
-            }
-            Omission::UnreportedResync if could_not_record => Some(Limit::UnreportedResync),
-            _ => None,
-        }
+        let is_excused = self[at].standing.omitted == Some(Omission::UnsafeSetting)
+            && unsafe_for.max() <= Some(TIME_TO_RECORD);
+        is_excused.then_some(Limit::UnrecordedSetting)
     }
 
     /// Runs once a second.
@@ -155,21 +145,15 @@ impl World {
                     .live_peers(at)
                     .any(|peer| self[peer].drbd.disk == UP_TO_DATE);
             let is_safe = owner.is_some_and(|owner| !self.has_at(owner, UNSAFE_SETTINGS));
-            let can_mark = self.agent_acts(at.node)
-                && !self.has(
-                    at.node,
-                    Kinds::of(&[Kind::StateDirFull, Kind::StateDirHung]),
-                )
-                && self[at].drbd.disk.is_none()
-                && self
-                    .live_peers(at)
-                    .any(|peer| self[peer].drbd.disk == UP_TO_DATE);
             let allowed = TIME_TO_RECORD * (1 + u64::from(self.has(at.node, Kind::EtcdSlow)));
             let can_check = owner == Some(at) && !self.has(at.node, Kind::StateDirHung);
             let is_compared = self.sees_all(at)
                 && self
                     .live_peers(at)
                     .all(|peer| self[peer].drbd.disk == UP_TO_DATE);
+            if self[at].drbd.disk == UP_TO_DATE && self[at].unconfirmed.is_none() {
+                self[at].standing.current_at = self.now;
+            }
             let standing = &mut self[at].standing;
             standing.needs_peers &= !(in_sync && is_compared);
             let count = |seconds: u64, lasts: bool, counts: bool| {
@@ -182,7 +166,6 @@ impl World {
             standing.omitted.take_if(|_| has_all);
             standing.disk_lost &= !in_sync;
             standing.stale_for = count(standing.stale_for, is_listed && !has_all, owner.is_some());
-            standing.unmarked_for = count(standing.unmarked_for, standing.disk_lost, can_mark);
             standing.in_sync_for = count(standing.in_sync_for, has_all, in_sync && is_safe);
             standing.unsafe_for = count(standing.unsafe_for, !is_safe, can_check);
             let is_wrong = is_listed && standing.omitted == Some(Omission::Outdated);

@@ -52,6 +52,7 @@ pub(super) struct World {
 pub(super) enum Verdict {
     WriteLost,
     StaleReplicaListed,
+    RecordBesideManualMode,
     SplitBrain,
     TwoActiveNodes,
     HealthyNodeFenced,
@@ -111,6 +112,8 @@ pub(super) enum Event {
     Connect(At, usize),
     HandshakeEnds(At, u64),
     ResyncEnds(At, u64),
+    /// The target of the resync with this id asks for the confirmation of its end.
+    AskConfirmation(At, u64),
     /// DRBD's helper ends without a response of the agent.
     HelperEnds(usize, ClientId),
     /// The host's threads feed the watchdog and silence containers.
@@ -188,6 +191,10 @@ pub(super) struct Replica {
     pub(super) metadata: Option<Disk>,
     /// The id and the source of a resync to this replica.
     pub(super) resync: Option<(u64, usize)>,
+    /// The id of the last resync, until its source has confirmed the end.
+    pub(super) unconfirmed: Option<u64>,
+    /// The peers that lack the disk's generation, according to its metadata.
+    pub(super) ahead_of: [bool; 3],
     /// The peers to which a connection is being made.
     pub(super) dialing: [bool; 3],
     pub(super) handshake: Option<Handshake>,
@@ -281,7 +288,6 @@ pub(super) struct StateFiles {
     pub(super) vote: Option<(u64, u64)>,
     pub(super) known: Option<Known>,
     pub(super) manual_marker: Option<String>,
-    pub(super) disk_failed: bool,
     pub(super) ledger: Ledger,
     /// The records of operations that have not ended.
     pub(super) journal: Vec<journal::Record>,

@@ -33,7 +33,7 @@ pub(super) trait Engine {
 
     /// Runs at the end of each step, to update the deadlines and the status and to inform the
     /// peers.
-    fn finish_step(&mut self, _service: &mut Service, _cx: &mut Context<'_>) {}
+    fn finish_step(&mut self, service: &mut Service, cx: &mut Context<'_>);
 
     fn operation_ended(
         &mut self,

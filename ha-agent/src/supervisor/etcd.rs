@@ -23,6 +23,7 @@ pub(super) mod notes;
 mod premises;
 mod readiness;
 mod record;
+mod replica;
 mod state;
 mod switchover;
 mod view;
@@ -57,7 +58,7 @@ impl Engine for EtcdEngine {
         self.handle_record_deletion(service);
         self.update_timing_from_kernel(cx.now, drbd, reading_age);
         self.check_drbd_safety_settings(service, cx, drbd);
-        premises::update_missed_writes_marker(service, cx, drbd);
+        self.replica.update_from_reading(reading);
         if service.is_idle() {
             self.sync_phase_with_role(service, cx);
         }
@@ -142,13 +143,6 @@ impl Engine for EtcdEngine {
     fn reconcile_without_reading(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         self.read_notes(service, cx);
         self.handle_record_deletion(service);
-        if cx
-            .host
-            .announced(&service.name)
-            .is_some_and(|events| events.disk_lost && events.current_peers > 0)
-        {
-            service.set_missed_writes_marker(cx, true);
-        }
         if service.is_evicting() && service.is_primary {
             return self.step_while_evicting(service, cx);
         }
@@ -179,6 +173,7 @@ impl Engine for EtcdEngine {
         self.answer_fence_handlers(cx);
         self.publish_member_status(service, cx);
         self.recover_failed_peer(service, cx);
+        service.status.obstacle = self.obstacle_to_failover(service);
         let status = &mut service.status;
         status.engine_warning = cx
             .node
@@ -550,7 +545,8 @@ impl EtcdEngine {
         if must_outdate_peers {
             view.clean = Nodes::only(me);
         }
-        if !view.primary && service.missed_writes_marker.is_set {
+        // While all peers are connected, DRBD itself shows whether one of them has newer data.
+        if !view.primary && self.replica.doubt.is_some() && !drbd.connected() {
             view.clean = view.clean.without(me);
         }
         // A node that the record does not list as current may take over only if it is in sync with

@@ -81,10 +81,7 @@ impl Engine for QuorumEngine {
         self.stopped_by_agent &= !service.is_primary;
         self.disarmed_mode_queries
             .query_connected_peers(service, cx, drbd);
-        if let Some(vote_file) = self
-            .vote_tracker
-            .update_from_reading(cx.now, drbd, reading.counts)
-        {
+        if let Some(vote_file) = self.vote_tracker.update_from_reading(cx.now, reading) {
             service.submit(cx, StoreJob::Save(vote_file));
         }
         let previous_observation = self.observation;
@@ -135,6 +132,10 @@ impl Engine for QuorumEngine {
         (self.observation, self.local_state, self.serves_with_quorum) = Default::default();
         service.end_eviction();
         service.handle_drbd_down(cx, in_manual_mode);
+    }
+
+    fn finish_step(&mut self, service: &mut Service, _: &mut Context<'_>) {
+        service.status.obstacle = self.obstacle_to_failover(service);
     }
 
     fn operation_ended(

@@ -12,7 +12,6 @@ mod downtime;
 mod eviction;
 mod flap_guard;
 mod lock_wait;
-mod missed_writes_marker;
 mod schedule;
 mod suspicion;
 
@@ -37,7 +36,6 @@ use downtime::DowntimeTimer;
 use eviction::Eviction;
 use flap_guard::FlapGuard;
 use lock_wait::LockWait;
-use missed_writes_marker::MissedWritesMarker;
 use schedule::StoreStepSchedule;
 
 const DRBD_UP_RETRY_DELAY: Duration = Duration::from_secs(20);
@@ -99,7 +97,6 @@ pub(super) struct Service {
     pub(super) agent_is_exiting: bool,
     /// A job that drops a DRBD connection is running.
     pub(super) disconnect_is_running: bool,
-    pub(super) missed_writes_marker: MissedWritesMarker,
     /// The fault of a local disk that is still attached, but hangs or fails.
     pub(super) disk_fault: Option<String>,
     /// The peer that does not acknowledge writes and so stalls the health checks, and since when.
@@ -154,7 +151,6 @@ impl Service {
             forced_recovery_active: false,
             agent_is_exiting: false,
             disconnect_is_running: false,
-            missed_writes_marker: MissedWritesMarker::new(setup.disk_failed),
             disk_fault: None,
             stalling_peer: None,
             last_operation_hung: false,

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use ha_arbiter::Revision;
 use ha_arbiter::etcd::Event;
-use ha_failover::agent::{AgentRequest, AgentResponse, AgentState, ResourceStatus};
+use ha_failover::agent::{AgentRequest, AgentResponse, AgentState, Obstacle, ResourceStatus};
 use ha_failover::facts::Role;
 use tracing::{info, warn};
 
@@ -291,7 +291,9 @@ impl Store {
     }
 
     fn publish_status(&mut self, cx: &mut Context<'_>) {
+        let failover_limit = self.service.automatic_settings().takeovers;
         let Service {
+            is_primary,
             status,
             flap_guard,
             degraded_reason,
@@ -305,6 +307,18 @@ impl Store {
             .pause_reason(cx.now)
             .or(degraded_reason.as_deref())
             .map(str::to_owned);
+        let reached_limit = flap_guard.reached_failover_limit(cx.host.wall_clock(), failover_limit);
+        if let Some((_, why)) = reached_limit.filter(|_| !*is_primary && status.served_by.is_some())
+        {
+            let remedy = format!("run `failover resume {}` there", status.resource);
+            status.obstacle.get_or_insert(Obstacle { why, remedy });
+        }
+        if let (AgentState::Standby, Some(why)) = (status.state, &status.obstacle) {
+            status.set_state(
+                AgentState::StandbyNotReady,
+                format!("cannot take over: {why}"),
+            );
+        }
         if status.served_by.as_deref() != Some(cx.me()) {
             status.ready.clear();
         }
@@ -352,12 +366,6 @@ impl Store {
                 if let Err(failure) = result {
                     warn!(resource = %service.name, "{}", failure.why);
                 }
-            }
-            StoreJob::Save(StateFile::DiskFailed(is_set)) => {
-                service
-                    .missed_writes_marker
-                    .save_ended(cx.now, is_set, &result);
-                service.schedule.wake();
             }
             StoreJob::Detach => self.health.detach_ended(service, result),
             StoreJob::CheckSwitchover(to) => self.relocation.failback_checked(service, &to, result),

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use drbd_nl::{Connection, DiskState, Drbd, HelperEvent, Role, Update, Watcher};
+use drbd_nl::{Connection, DiskState, Drbd, Resource, Role, Update, Watcher};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::error::Result;
@@ -33,8 +33,7 @@ struct Followed {
     /// The connected nodes with a disk, and how often one was added.
     replicas: BTreeSet<String>,
     meetings: u64,
-    /// The number of running `after-resync-target` handlers.
-    handlers: usize,
+    lapses: u64,
 }
 
 impl Followed {
@@ -45,6 +44,8 @@ impl Followed {
         );
         self.losses += u64::from(!self.connected.is_subset(&connected));
         self.meetings += u64::from(!replicas.is_subset(&self.replicas));
+        let seen = watcher.and_then(|watcher| watcher.state().resource(resource));
+        self.lapses += u64::from(seen.is_some_and(misses_writes));
         (self.connected, self.replicas) = (connected, replicas);
     }
 }
@@ -92,7 +93,7 @@ impl Events {
             store.counts = EventCounts {
                 losses: of.losses + 1,
                 meetings: of.meetings,
-                held_back: of.handlers > 0,
+                lapses: of.lapses,
             };
         }
     }
@@ -112,12 +113,6 @@ impl Events {
                 .iter()
                 .filter(|c| is_current(c))
                 .count(),
-            disk_lost: devices().any(|d| {
-                matches!(
-                    d.disk_state,
-                    DiskState::Diskless | DiskState::Failed | DiskState::Detaching
-                )
-            }),
             disks_usable: devices()
                 .all(|d| matches!(d.disk_state, DiskState::UpToDate | DiskState::Consistent)),
         })
@@ -145,8 +140,7 @@ impl State {
                         self.changed(change.object.resource().to_string().into());
                     }
                 }
-                Ok(Some(Update::Helper(helper))) => self.count_handler(&helper),
-                Ok(Some(Update::SplitBrain(_))) => {}
+                Ok(Some(Update::Helper(_) | Update::SplitBrain(_))) => {}
                 Ok(Some(_)) => self.missed(),
                 Err(_) => self.watch(None),
             }
@@ -168,24 +162,10 @@ impl State {
         (self.notify)(Input::DrbdChanged(resource));
     }
 
-    fn count_handler(&mut self, helper: &HelperEvent) {
-        if let Some(resource) = helper
-            .resource
-            .as_ref()
-            .filter(|_| helper.name == "after-resync-target")
-        {
-            let followed = self.follow(&resource.to_string().into());
-            followed.handlers = match helper.status {
-                None => followed.handlers + 1,
-                Some(_) => followed.handlers.saturating_sub(1),
-            };
-        }
-    }
-
     fn missed(&mut self) {
         for (resource, followed) in &mut self.followed {
             followed.losses += 1;
-            followed.handlers = 0;
+            followed.lapses += 1;
             followed.observe(self.watcher.as_ref(), resource);
         }
     }
@@ -194,6 +174,18 @@ impl State {
 fn is_current(connection: &Connection) -> bool {
     let mut disks = connection.peer_devices.iter();
     connection.is_connected() && disks.all(|p| p.peer_disk_state == DiskState::UpToDate)
+}
+
+/// Whether a local disk is behind, or is lost while DRBD can continue on a peer's.
+fn misses_writes(resource: &Resource) -> bool {
+    resource
+        .devices
+        .iter()
+        .any(|device| match device.disk_state {
+            DiskState::UpToDate | DiskState::Consistent => false,
+            DiskState::Inconsistent | DiskState::Outdated => true,
+            _ => resource.connections.iter().any(Connection::is_connected),
+        })
 }
 
 fn has_disk(connection: &Connection) -> bool {

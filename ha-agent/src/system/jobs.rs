@@ -256,6 +256,5 @@ fn save(entry: &Entry, file: StateFile) -> Result<()> {
         }
         StateFile::ClearManualMarker => files.set_manual_marker(None),
         StateFile::ClearAbandoned => files.set_abandoned(false),
-        StateFile::DiskFailed(failed) => files.set_disk_failed(failed),
     }
 }

@@ -112,13 +112,13 @@ impl Loader {
         let session = with_etcd.map_or(0, |automatic| self.session(automatic));
         let saved = Saved {
             machine: config::machine(),
+            store: entry.with_node(|node| node.store_id())?,
             renewed: RenewalFile::read(&resource.name),
             known: files.known(),
             manual_marker: files.manual_marker(),
             abandoned: files.is_abandoned(),
             counted: files.vote(&facts.boot_id),
             flaps: files.flaps(),
-            disk_failed: files.disk_failed(),
         };
         let mut setup = startup::store_setup(resource, facts, session, saved)?;
         if let Some(automatic) = with_etcd

@@ -85,6 +85,7 @@ fn read_drbd(catalog: &Catalog, reading: &mut Reading) -> ha_failover::Result<()
             reading.stores.insert(
                 name.clone(),
                 StoreReading {
+                    resync_unconfirmed: entry.with_node(|node| node.awaits_confirmation(&drbd))?,
                     drbd: Arc::new(drbd),
                     counts: EventCounts::default(),
                     local: None,

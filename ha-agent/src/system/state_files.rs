@@ -109,24 +109,21 @@ impl StateFiles<'_> {
     }
 
     pub(crate) fn set_abandoned(&self, abandoned: bool) -> Result<()> {
-        self.set_flag(ABANDONED, abandoned)
-    }
-
-    pub(crate) fn disk_failed(&self) -> bool {
-        self.path(DISK_FAILED).exists()
-    }
-
-    pub(crate) fn set_disk_failed(&self, failed: bool) -> Result<()> {
-        self.set_flag(DISK_FAILED, failed)
-    }
-
-    fn set_flag(&self, file: &str, is_set: bool) -> Result<()> {
-        let path = self.path(file);
-        if is_set {
+        let path = self.path(ABANDONED);
+        if abandoned {
             write(&path, b"")
         } else {
             remove(&path)
         }
+    }
+
+    /// Whether the agent of an earlier release has marked the disk as having missed writes.
+    pub(crate) fn disk_failed(&self) -> bool {
+        self.path(DISK_FAILED).exists()
+    }
+
+    pub(crate) fn clear_disk_failed(&self) -> Result<()> {
+        remove(&self.path(DISK_FAILED))
     }
 }
 

@@ -353,7 +353,13 @@ impl EtcdEngine {
                     format!("no connection to the owner, {owner}, whose lease is still valid");
                 status.set_state(AgentState::Waiting, status_text);
             }
-            (Some(refusal), _) => status.set_state(AgentState::Waiting, refusal.meaning()),
+            (Some(refusal), _) => {
+                let status_text = (status.obstacle.as_ref()).map_or_else(
+                    || refusal.meaning().to_owned(),
+                    |why| format!("cannot take over: {why}"),
+                );
+                status.set_state(AgentState::Waiting, status_text);
+            }
             (None, None) => status.set_state(AgentState::Waiting, "no active node"),
         }
     }

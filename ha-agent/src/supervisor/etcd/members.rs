@@ -7,9 +7,9 @@
 use ha_arbiter::etcd::Lifetime;
 use serde::Serialize;
 
-use super::notes::{self, MemberStatus, Mode, Notes};
+use super::notes::{self, MemberStatus, Notes};
 use super::state::{EtcdEngine, ServicePhase};
-use crate::host::{FailedNodes, StateFile, StopReason, StoreJob};
+use crate::host::{FailedNodes, StopReason};
 use crate::supervisor::node::Context;
 use crate::supervisor::service::{Cause, CauseKind, Service};
 
@@ -133,12 +133,7 @@ impl EtcdEngine {
 
     /// Writes this node's [`MemberStatus`] to its note in etcd, if the status has changed.
     pub(super) fn publish_member_status(&mut self, service: &Service, cx: &mut Context<'_>) {
-        if self.notes_version > 0
-            && !self.notes.is_disarmed_as(Mode::Ignore)
-            && self.setup.manual_marker.take().is_some()
-        {
-            service.submit(cx, StoreJob::Save(StateFile::ClearManualMarker));
-        }
+        let has_left_manual_mode = self.leave_manual_mode(service, cx);
         if self.state_dir_check.error.is_some() {
             self.state_dir_check.is_fresh_or_rerun(service, cx);
         }
@@ -201,6 +196,8 @@ impl EtcdEngine {
                 .filter(|_| self.announces_step_down)
                 .map(|versioned| versioned.revision.0),
             client_lease_ms: client_lease.and_then(|lease| lease.as_millis().try_into().ok()),
+            left_manual_mode: (has_left_manual_mode && self.etcd_has_no_record)
+                .then_some(self.notes.deleted_record_note_revision),
         });
         if client_lease.is_some() {
             cx.etcd_session(self.setup.session).show_renewals();

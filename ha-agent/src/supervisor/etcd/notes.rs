@@ -91,6 +91,10 @@ pub(super) struct MemberStatus {
     /// milliseconds after its last lease renewal or DRBD connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) client_lease_ms: Option<u64>,
+    /// Set while the node refuses a manual takeover, so that a record may be created. The value is
+    /// [`Notes::deleted_record_note_revision`], so a later `forget` on the node voids it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) left_manual_mode: Option<u64>,
 }
 
 impl MemberStatus {

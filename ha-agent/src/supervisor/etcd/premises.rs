@@ -3,12 +3,10 @@
 //! If DRBD could resume I/O without the agent's consent, or does not use protocol C, a Primary can
 //! acknowledge writes that its standby lacks. `may_lose_writes` must then be set, so that the
 //! engine records the standby as outdated and no automatic failover loses those writes.
-//!
-//! The missed-writes marker is cleared only when the local disk has every acknowledged write again.
 
 use std::time::Duration;
 
-use ha_failover::facts::{Disk, Drbd};
+use ha_failover::facts::Drbd;
 
 use super::state::EtcdEngine;
 use crate::host::{JobResult, Output, StoreJob};
@@ -92,22 +90,4 @@ impl EtcdEngine {
     pub(super) fn was_fence_setup_read_recently_at(&self, time: Duration) -> bool {
         time < self.fence_setup_read_at + FENCE_SETUP_READ_INTERVAL + 2 * MAX_READING_INTERVAL
     }
-}
-
-/// Marks the local disk as having missed writes when DRBD continues without it, and clears the
-/// marker when the disk has all writes again.
-pub(super) fn update_missed_writes_marker(
-    service: &mut Service,
-    cx: &mut Context<'_>,
-    drbd: &Drbd,
-) {
-    let marker = &service.missed_writes_marker;
-    let has_up_to_date_peer = drbd.copies().any(|(_, peer)| peer.is_up_to_date());
-    let local_disk_is_lost = drbd
-        .volumes
-        .values()
-        .any(|volume| matches!(volume.disk, Disk::Diskless | Disk::Failed | Disk::Detaching));
-    let disk_has_missed_writes = (local_disk_is_lost && has_up_to_date_peer)
-        || (marker.is_set && (marker.detach_is_pending || !drbd.has_newest_data()));
-    service.set_missed_writes_marker(cx, disk_has_missed_writes);
 }

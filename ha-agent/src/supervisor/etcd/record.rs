@@ -4,6 +4,10 @@
 //! record lists every node as current, so a peer that was behind could otherwise take over without
 //! acknowledged writes.
 //!
+//! It also waits until every peer has confirmed that it has left manual mode. A manual takeover does
+//! not read the record, and would lose the writes that the owner acknowledges alone under it. A node
+//! enters manual mode only after etcd shows that its confirmation is withdrawn.
+//!
 //! Each new revision that the state machine sees invalidates the earlier readings of DRBD, because
 //! rule 4 of `ha-arbiter` needs a reading that began after the record was read.
 //!
@@ -145,7 +149,7 @@ impl EtcdEngine {
         self.etcd_has_no_record = false;
         if self
             .record
-            .is_some_and(|previous| previous.revision >= versioned_record.revision)
+            .is_some_and(|previous| previous.revision > versioned_record.revision)
         {
             return;
         }
@@ -207,10 +211,17 @@ impl EtcdEngine {
                     (self.setup.known, self.revision_save_failed) = (None, false);
                     self.setup.manual_marker = marker.or(self.setup.manual_marker.take());
                     service.schedule.wake();
+                } else if marker.is_some() {
+                    // The marker may have been written all the same.
+                    self.setup.manual_marker = Some(String::new());
                 }
             }
-            StateFile::ClearManualMarker if result.is_err() => {
-                self.setup.manual_marker = Some(String::new())
+            StateFile::ClearManualMarker => {
+                self.leaving_manual_mode = false;
+                match result {
+                    Ok(_) => service.schedule.wake(),
+                    Err(_) => self.setup.manual_marker = Some(String::new()),
+                }
             }
             _ => {}
         }
@@ -234,8 +245,19 @@ impl EtcdEngine {
             ServicePhase::Stopped
         };
         let config = &self.setup.config;
-        if is_active_here && config.nodes.is_within(self.drbd_view.clean) && !self.in_manual_mode()
-        {
+        let is_ready = is_active_here && config.nodes.is_within(self.drbd_view.clean);
+        let confirmation = Some(self.notes.deleted_record_note_revision);
+        let may_act_by_hand = service
+            .peers
+            .iter()
+            .map(String::as_str)
+            .chain([cx.me()])
+            .find(|node| {
+                let member = self.notes.member_statuses.get(*node);
+                member.is_none_or(|member| member.left_manual_mode != confirmation)
+            });
+        let may_act_by_hand = may_act_by_hand.map(str::to_owned);
+        if is_ready && may_act_by_hand.is_none() && !self.in_manual_mode() {
             let first_record_swap = Swap::first(self.setup.me, config.nodes, config.lease);
             return self.ask_etcd_when_due(service, cx, Request::Acquire(first_record_swap));
         }
@@ -250,7 +272,13 @@ impl EtcdEngine {
                 "{node} is active, but etcd has no record. Does failover-agent run there, with \
                  the same `endpoints` and `prefix`?"
             ),
-            (_, None) => "waiting until a node is active and all replicas are in sync".to_owned(),
+            (_, None) => match may_act_by_hand.filter(|_| is_ready) {
+                Some(node) => format!(
+                    "{node} has not confirmed that it has left manual mode. Its failover-agent must \
+                     run, reach etcd, and be of release 0.2.4 or later"
+                ),
+                None => "waiting until a node is active and all replicas are in sync".to_owned(),
+            },
         };
         service.status.set_state(
             AgentState::NoRecord,
@@ -272,22 +300,36 @@ impl EtcdEngine {
         // for each deletion. It is the revision of the `forgotten` note that the deletion leaves in
         // etcd, because this node may never have seen the record itself.
         let record_deletion_id = Some(self.notes.deleted_record_note_revision.to_string());
-        let status_text =
-            if self.setup.manual_marker == record_deletion_id && self.setup.known.is_none() {
-                self.notes.disarmed.as_ref().map(Disarmed::line)
-            } else {
-                self.enter_manual_mode(service, cx, record_deletion_id);
-                self.manual_mode_entry_error.clone()
-            };
+        let own_note = self.notes.member_statuses.get(cx.me());
+        let status_text = if own_note.is_some_and(|member| member.left_manual_mode.is_some()) {
+            None
+        } else if self.setup.manual_marker == record_deletion_id && self.setup.known.is_none() {
+            self.notes.disarmed.as_ref().map(Disarmed::line)
+        } else {
+            self.enter_manual_mode(service, cx, record_deletion_id);
+            self.manual_mode_entry_error.clone()
+        };
         service.status.set_state(
             AgentState::Manual,
             status_text.unwrap_or_else(|| "entering manual mode".into()),
         );
     }
 
+    /// Removes the marker of manual mode, unless the cluster is disarmed with `ignore`. Returns
+    /// whether the marker is gone for good.
+    pub(super) fn leave_manual_mode(&mut self, service: &Service, cx: &mut Context<'_>) -> bool {
+        if self.notes_version == 0 || self.notes.is_disarmed_as(Mode::Ignore) {
+            return false;
+        }
+        if !self.leaving_manual_mode && self.setup.manual_marker.take().is_some() {
+            self.leaving_manual_mode = true;
+            service.submit(cx, StoreJob::Save(StateFile::ClearManualMarker));
+        }
+        !self.leaving_manual_mode && !self.entering_manual_mode && !self.setup.abandoned
+    }
+
     /// Saves in the state directory whether this node has all acknowledged writes, so that a manual
-    /// takeover can tell if its replica is stale. The answer comes from the deleted record and the
-    /// marker of a failed disk.
+    /// takeover can tell if its replica is stale. The answer comes from the deleted record.
     fn enter_manual_mode(
         &mut self,
         service: &Service,
@@ -298,11 +340,6 @@ impl EtcdEngine {
             let deleted_record = self.notes.deleted_record.as_ref();
             let has_all_writes =
                 deleted_record.map(|record| record.current.iter().any(|node| node == cx.me()));
-            let has_all_writes = if service.missed_writes_marker.is_set {
-                Some(false)
-            } else {
-                has_all_writes
-            };
             service.submit(
                 cx,
                 StoreJob::Save(StateFile::EnterManual {

@@ -13,6 +13,7 @@ use super::client_lease::EtcdReachability;
 use super::failed_peer::FailedPeerRecovery;
 use super::notes::{MemberStatus, Notes, SwitchoverRequest};
 use super::readiness::CachedCheck;
+use super::replica::ReplicaWatch;
 use crate::host::{ClientId, EtcdSetup, StoreSetup};
 use crate::supervisor::node::{Context, EtcdRequester, MAX_READING_INTERVAL};
 use crate::supervisor::service::{Cause, Service};
@@ -110,6 +111,7 @@ pub(crate) struct EtcdEngine {
     pub(super) stop_urgency: StopUrgency,
     /// DRBD's state in the last reading, as the input of the state machine.
     pub(super) drbd_view: ha_arbiter::Drbd,
+    pub(super) replica: ReplicaWatch,
     /// The configured timeouts, adjusted to the failure detection time that the kernel uses.
     pub(super) timing: Config,
     /// How much older than `READING_AGE_ALLOWANCE` the last reading of DRBD was. This excess is
@@ -163,6 +165,7 @@ pub(crate) struct EtcdEngine {
     pub(super) revision_save_deadline: Duration,
     pub(super) revision_save_failed: bool,
     pub(super) entering_manual_mode: bool,
+    pub(super) leaving_manual_mode: bool,
     pub(super) manual_mode_entry_error: Option<String>,
     /// The ledger records this node as active. The ledger is only read while there is no record.
     pub(super) ledger_says_active: bool,
@@ -218,6 +221,9 @@ impl EtcdEngine {
         if let Err(e) = session.add(&service.name, setup.members.clone(), setup.known) {
             tracing::error!("{e}");
         }
+        if let Some(id) = &setup.store {
+            session.set_store(&service.name, id);
+        }
         service.status.set_state(
             AgentState::Initializing,
             "waiting for the first response from etcd",
@@ -234,6 +240,7 @@ impl EtcdEngine {
             },
             stop_urgency: StopUrgency::None,
             drbd_view: ha_arbiter::Drbd::default(),
+            replica: ReplicaWatch::default(),
             timing: Config::clone(&setup.config),
             excess_reading_age: Duration::ZERO,
             all_peers_connected_at: Duration::ZERO,
@@ -259,6 +266,7 @@ impl EtcdEngine {
             revision_save_deadline: Duration::ZERO,
             revision_save_failed: false,
             entering_manual_mode: false,
+            leaving_manual_mode: false,
             manual_mode_entry_error: None,
             ledger_says_active: store.claimed,
             notes: Notes::default(),

@@ -29,9 +29,9 @@ pub(super) fn arbiter_view(
     // verify has found are not missing writes, and do not count against the peer.
     let is_in_sync = |peer: &PeerFacts| peer.all_disks(Disk::UpToDate) && !peer.busy();
     let connected_peers = connected_peers_where(&|_| true);
-    // The disk of a node that boots without its peers is only Consistent, because DRBD cannot know
-    // whether its data is the newest. The record in etcd decides that question, so a Consistent
-    // disk counts as usable while no peer is connected.
+    // A disk that is attached without its peers is only Consistent, because DRBD cannot know whether
+    // its data is the newest. The record in etcd and the module `replica` decide that question, so
+    // a Consistent disk counts as usable here while no peer is connected.
     let no_peer_is_connected = connected_peers.is_empty();
     let is_usable_disk =
         |disk: Disk| disk == Disk::UpToDate || (no_peer_is_connected && disk == Disk::Consistent);

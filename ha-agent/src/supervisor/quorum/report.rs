@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ha_arbiter::quorum::WaitReason;
-use ha_failover::agent::AgentState;
+use ha_failover::agent::{AgentState, Obstacle};
 use ha_failover::facts::{Disk, Drbd};
 
 use super::state::QuorumEngine;
@@ -107,14 +107,31 @@ impl QuorumEngine {
             (AgentState::Blocked, pause_text)
         } else if !drbd.all_disks(Disk::UpToDate) {
             (AgentState::StandbyNotReady, WaitReason::NotFit.to_string())
-        } else if self.vote_tracker.own_vote_is_in_doubt() {
-            (AgentState::StandbyNotReady, VOTE_PENDING_TEXT.to_owned())
         } else {
             return service.status.set_standby(active_peer);
         };
         service
             .status
             .set_state(state, format!("active on {active_peer}; {why}"));
+    }
+
+    /// Why this standby would not take over if the active node failed now.
+    pub(super) fn obstacle_to_failover(&self, service: &Service) -> Option<Obstacle> {
+        let (why, remedy) = match &self.quorum_setting_problem {
+            _ if !self.has_replica || !self.observation.served || !service.status.decides => {
+                return None;
+            }
+            Some(problem) => (problem.as_str(), "correct drbd.conf"),
+            None if self.vote_tracker.own_vote_is_in_doubt() => (
+                VOTE_PENDING_TEXT,
+                "if that lasts for more than a minute after a resync, allow UDP on DRBD's port between the nodes",
+            ),
+            None => return None,
+        };
+        Some(Obstacle {
+            why: why.to_owned(),
+            remedy: remedy.to_owned(),
+        })
     }
 
     fn describe_wait(&self, service: &Service, why: WaitReason, drbd: &Drbd) -> String {

@@ -10,9 +10,9 @@
 use std::time::Duration;
 
 use ha_arbiter::quorum::{Counted, Pair};
-use ha_failover::facts::{Disk, Drbd, Role};
+use ha_failover::facts::{Disk, Role};
 
-use crate::host::{EventCounts, StateFile};
+use crate::host::{StateFile, StoreReading};
 
 pub(super) struct VoteTracker {
     detection_time: Duration,
@@ -40,9 +40,9 @@ impl VoteTracker {
     pub(super) fn update_from_reading(
         &mut self,
         now: Duration,
-        drbd: &Drbd,
-        counts: EventCounts,
+        reading: &StoreReading,
     ) -> Option<StateFile> {
+        let drbd = &*reading.drbd;
         self.detection_time = self
             .detection_time
             .max(drbd.notices_within.unwrap_or_default());
@@ -63,13 +63,13 @@ impl VoteTracker {
             .filter_map(|volume| volume.current_uuid);
         let pair_state = Pair {
             serves: drbd.primary_with_quorum(),
-            good: !counts.held_back
+            good: !reading.resync_unconfirmed
                 && drbd
                     .volumes
                     .values()
                     .all(|volume| is_usable_disk(volume.disk)),
             connected: peer.connected(),
-            meetings: counts.meetings,
+            meetings: reading.counts.meetings,
             behind: peer_is_outdated || (peer.connected() && peer.counted_out()),
             served: peer.role == Role::Primary,
             generation: current_uuids

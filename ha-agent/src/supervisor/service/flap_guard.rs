@@ -84,35 +84,35 @@ impl FlapGuard {
         wall_clock: SystemTime,
         limit: u32,
     ) -> bool {
-        let age_of = |counted_at: &SystemTime| {
-            wall_clock
-                .duration_since(*counted_at)
-                .unwrap_or(FLAP_COUNT_WINDOW)
-        };
         let counted_failovers = &mut self.counts.takeovers;
-        counted_failovers.retain(|(_, counted_at)| age_of(counted_at) < FLAP_COUNT_WINDOW);
-        if limit == 0
-            || counted_failovers
-                .iter()
-                .any(|(counted_id, _)| counted_id == attempt_id)
-        {
+        counted_failovers.retain(|(_, counted_at)| time_left(*counted_at, wall_clock).is_some());
+        if limit == 0 || counted_failovers.iter().any(|(id, _)| id == attempt_id) {
             return true;
         }
-        if counted_failovers.len() < limit as usize {
-            counted_failovers.push((attempt_id.to_owned(), wall_clock));
+        let Some((wait, why)) = self.reached_failover_limit(wall_clock, limit) else {
+            let failover = (attempt_id.to_owned(), wall_clock);
+            self.counts.takeovers.push(failover);
             return true;
-        }
-        let oldest_failover_age = counted_failovers
-            .iter()
-            .map(|(_, counted_at)| age_of(counted_at))
-            .max()
-            .unwrap_or_default();
-        let why = format!("this node has reached its failover limit ({limit} in an hour)");
-        self.start_pause = Some((
-            now + FLAP_COUNT_WINDOW.saturating_sub(oldest_failover_age),
-            why,
-        ));
+        };
+        self.start_pause = Some((now + wait, why));
         false
+    }
+
+    /// If another failover would exceed `limit`, returns how long it would have to wait, and why.
+    pub(crate) fn reached_failover_limit(
+        &self,
+        wall_clock: SystemTime,
+        limit: u32,
+    ) -> Option<(Duration, String)> {
+        let times_left = || {
+            let failovers = self.counts.takeovers.iter();
+            failovers.filter_map(|(_, counted_at)| time_left(*counted_at, wall_clock))
+        };
+        let wait = times_left().min()?;
+        (limit > 0 && times_left().count() >= limit as usize).then(|| {
+            let why = format!("this node has reached its failover limit ({limit} in an hour)");
+            (wait, why)
+        })
     }
 
     /// Ends the pause and resets the counts of failed starts, failovers and power-ons. The fenced
@@ -132,11 +132,7 @@ impl FlapGuard {
 
     pub(crate) fn may_switch_on(&mut self, wall_clock: SystemTime) -> bool {
         let power_on_times = &mut self.counts.power_ons;
-        power_on_times.retain(|switched_on_at| {
-            wall_clock
-                .duration_since(*switched_on_at)
-                .is_ok_and(|age| age < FLAP_COUNT_WINDOW)
-        });
+        power_on_times.retain(|switched_on_at| time_left(*switched_on_at, wall_clock).is_some());
         power_on_times.len() < MAX_POWER_ONS
     }
 
@@ -153,6 +149,14 @@ impl FlapGuard {
             self.saved_counts.clone()
         })
     }
+}
+
+/// For how much longer an event counts towards its limit. One in the future does not count.
+fn time_left(happened_at: SystemTime, wall_clock: SystemTime) -> Option<Duration> {
+    let age = wall_clock.duration_since(happened_at).ok()?;
+    FLAP_COUNT_WINDOW
+        .checked_sub(age)
+        .filter(|left| !left.is_zero())
 }
 
 #[cfg(test)]

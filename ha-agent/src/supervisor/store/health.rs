@@ -133,7 +133,6 @@ impl HealthMonitor {
     /// Probes the disk and the file system, and detaches a disk that keeps failing. This runs on
     /// standbys too, because a hung disk there stalls the active node's writes.
     pub(super) fn watch_storage(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        service.missed_writes_marker.detach_is_pending = self.detach_is_running;
         if service.drbd.is_none() || lacks_disk(service) {
             (self.failed_disk_probes, service.disk_fault) = (0, None);
             // Without a local disk a standby has nothing to probe. A Primary goes on probing,
@@ -166,17 +165,11 @@ impl HealthMonitor {
         }
     }
 
-    /// Detaches the local disk if a connected peer is UpToDate. With etcd, the detach first waits a
-    /// limited time for the missed-writes marker to be saved, so that a crash after the detach does
-    /// not leave a stale disk unmarked.
+    /// Detaches the local disk if a connected peer is UpToDate.
     fn detach_local_disk(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         let has_other_replica = (service.drbd.iter().flat_map(|drbd| drbd.copies()))
             .any(|(_, peer)| peer.connected() && peer.all_disks(Disk::UpToDate));
-        if !has_other_replica {
-            return;
-        }
-        service.missed_writes_marker.detach_is_pending = true;
-        if service.resource.by_quorum() || service.set_missed_writes_marker(cx, true) {
+        if has_other_replica {
             (self.failed_disk_probes, self.detach_is_running) =
                 (FAILED_PROBES_BEFORE_DETACH - 1, true);
             service.submit(cx, StoreJob::Detach);

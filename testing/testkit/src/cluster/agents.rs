@@ -154,12 +154,18 @@ impl Cluster {
         });
     }
 
-    /// Waits until both agents know that `active` runs the service and that both replicas are up to date.
+    /// Waits until both agents know that `active` runs the service and that both replicas are up to date and
+    /// confirmed. The standby may be at its failover limit.
     #[track_caller]
     pub fn await_protected(&self, active: &str) {
         for node in BOTH {
             self.await_agent("protected", node, |status| {
-                status["served_by"] == active && status["current"] == json!(BOTH)
+                let is_at_limit = status["obstacle"]["why"]
+                    .as_str()
+                    .map(|why| why.contains("failover limit"));
+                status["served_by"] == active
+                    && status["current"] == json!(BOTH)
+                    && is_at_limit.unwrap_or(true)
             });
         }
     }
