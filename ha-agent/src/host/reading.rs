@@ -26,7 +26,8 @@ pub(crate) struct StoreReading {
     pub(crate) drbd: Arc<Drbd>,
     /// Includes every event from before `drbd` was read.
     pub(crate) counts: EventCounts,
-    /// The source of the last resync has not confirmed that it knows of its end. Read after `drbd`.
+    /// As [`Facts::resync_unconfirmed`](ha_failover::Facts::resync_unconfirmed), and read after
+    /// `drbd`. A hung state directory hides a part of it, but no store starts then.
     pub(crate) resync_unconfirmed: bool,
     /// `None` unless it was requested and could be read in time.
     pub(crate) local: Option<LocalState>,

@@ -26,6 +26,8 @@ pub(super) struct Sources {
 enum Part {
     Modes(Modes),
     Local(Name, Option<LocalState>),
+    /// The replica of this store has not been compared with what its peer knows of it.
+    Uncompared(Name),
 }
 
 impl Sources {
@@ -45,8 +47,18 @@ impl Sources {
             return Ok(reading);
         }
         let ((sender, parts), busy) = (mpsc::channel(), Arc::clone(&self.busy));
+        let states = reading.stores.iter();
+        let states: Vec<_> = states
+            .map(|(name, it)| (name.clone(), Arc::clone(&it.drbd)))
+            .collect();
         self.workers.run(move || {
             let _ = sender.send(Part::Modes(modes(&catalog)));
+            for (name, drbd) in states {
+                let awaits = catalog[&name].with_node(|node| node.awaits_comparison(&drbd));
+                if awaits.unwrap_or(true) {
+                    let _ = sender.send(Part::Uncompared(name));
+                }
+            }
             for name in inspect {
                 let local = catalog
                     .get(&name)
@@ -58,6 +70,10 @@ impl Sources {
         while let Ok(part) = parts.recv_timeout(FILE_TIMEOUT) {
             match part {
                 Part::Modes(modes) => reading.modes = Some(modes),
+                Part::Uncompared(name) => {
+                    let store = reading.stores.entry(name);
+                    store.and_modify(|store| store.resync_unconfirmed = true);
+                }
                 Part::Local(name, local) => {
                     reading
                         .stores
@@ -85,7 +101,7 @@ fn read_drbd(catalog: &Catalog, reading: &mut Reading) -> ha_failover::Result<()
             reading.stores.insert(
                 name.clone(),
                 StoreReading {
-                    resync_unconfirmed: entry.with_node(|node| node.awaits_confirmation(&drbd))?,
+                    resync_unconfirmed: entry.with_node(|node| node.awaits_end_of_resync(&drbd))?,
                     drbd: Arc::new(drbd),
                     counts: EventCounts::default(),
                     local: None,

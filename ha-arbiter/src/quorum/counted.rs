@@ -22,8 +22,8 @@ const MAX_POLL_GAP: Duration = Duration::from_secs(2);
 pub struct Pair {
     /// This node is Primary, and has a quorum.
     pub serves: bool,
-    /// This node's disks are UpToDate or Consistent, and no running handler keeps DRBD from
-    /// reporting that state to the peer.
+    /// This node's disks are UpToDate or Consistent, and the source of its last resync has confirmed
+    /// the end.
     pub good: bool,
     /// The peer is connected.
     pub connected: bool,

@@ -68,7 +68,7 @@ impl EtcdEngine {
             ),
             Some(ReplicaDoubt::ResyncUnconfirmed) => (
                 format!("{peers} has not confirmed the end of its last resync"),
-                "if that lasts, allow UDP on DRBD's port between the nodes",
+                "if that lasts, the nodes need ssh, or a `shared-secret` and UDP on DRBD's port",
             ),
             Some(ReplicaDoubt::NotCompared) => (
                 format!("it has restarted or lost its disk, and {peers} may have newer data"),

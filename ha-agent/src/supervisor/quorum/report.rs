@@ -124,7 +124,7 @@ impl QuorumEngine {
             Some(problem) => (problem.as_str(), "correct drbd.conf"),
             None if self.vote_tracker.own_vote_is_in_doubt() => (
                 VOTE_PENDING_TEXT,
-                "if that lasts for more than a minute after a resync, allow UDP on DRBD's port between the nodes",
+                "if that lasts for more than a minute after a resync, the nodes need ssh, or a `shared-secret` and UDP on DRBD's port",
             ),
             None => return None,
         };

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use ha_arbiter::quorum::{Counted, Pair};
-use ha_failover::facts::{Disk, Role};
+use ha_failover::facts::{Disk, QuorumFacts, Role};
 
 use crate::host::{StateFile, StoreReading};
 
@@ -20,9 +20,10 @@ pub(super) struct VoteTracker {
     /// The last value that this process has queued for its vote file, or `None` before the first.
     /// The value is the data generation in which this node's vote is sure to count, if there is one.
     saved_generation: Option<Option<u64>>,
-    /// The resource has exactly two replicas. With more, a numeric `quorum` setting keeps DRBD from
-    /// continuing alone, so no vote is in doubt.
+    /// With more replicas than two, only an unconfirmed resync puts the vote in doubt.
     has_two_replicas: bool,
+    /// The source of an unconfirmed resync may keep quorum alone. A numeric `quorum` prevents that.
+    source_may_keep_quorum: bool,
 }
 
 impl VoteTracker {
@@ -32,6 +33,7 @@ impl VoteTracker {
             vote_state: counted,
             saved_generation: None,
             has_two_replicas: true,
+            source_may_keep_quorum: false,
         }
     }
 
@@ -47,6 +49,9 @@ impl VoteTracker {
             .detection_time
             .max(drbd.notices_within.unwrap_or_default());
         self.has_two_replicas = drbd.copies().count() == 1;
+        let is_numeric = |quorum: &QuorumFacts| quorum.needs.parse::<u32>().is_ok();
+        self.source_may_keep_quorum =
+            reading.resync_unconfirmed && !drbd.quorum.as_ref().is_some_and(is_numeric);
         let (_, peer) = drbd.copies().next().filter(|_| self.has_two_replicas)?;
         let is_usable_disk = |disk| matches!(disk, Disk::UpToDate | Disk::Consistent);
         // A peer that was Inconsistent at the disconnect may have been a Primary that has since
@@ -84,7 +89,8 @@ impl VoteTracker {
 
     /// Whether the peer may keep quorum without this node.
     pub(super) fn own_vote_is_in_doubt(&self) -> bool {
-        self.has_two_replicas && self.vote_state.sure_of().is_none()
+        self.source_may_keep_quorum
+            || (self.has_two_replicas && self.vote_state.sure_of().is_none())
     }
 
     /// Until when the peer's agent may be unsure that its own quorum vote counts, and so would not
