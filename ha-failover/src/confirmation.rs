@@ -58,7 +58,7 @@ impl Look {
     pub(crate) fn wait(&self) {
         let limit = match self.0.kind {
             // The service's writes are suspended meanwhile.
-            MarkerKind::LookAfterLoss => LOOK_TIMEOUT / 6,
+            MarkerKind::LookAfterLoss => LOOK_TIMEOUT / 2,
             _ => LOOK_TIMEOUT,
         };
         let begun = Instant::now();

@@ -11,7 +11,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
@@ -40,31 +39,12 @@ pub(crate) struct Arrival {
     pub(crate) is_discarded: bool,
 }
 
-/// The fields of a Btrfs superblock that tell how recent it is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Superblock {
-    pub(crate) generation: u64,
-    /// An `fsync` has rewritten the superblock, which it does only after the commit of this
-    /// generation has completed.
-    pub(crate) has_log: bool,
-}
-
-impl Superblock {
-    /// Reads it from below DRBD. Returns `None` if `disk` has no Btrfs or cannot be read.
-    pub(crate) fn read(disk: &Path) -> Option<Self> {
-        let file = fs::File::open(disk).ok()?;
-        // DRBD writes past the page cache of the backing device.
-        posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).ok()?;
-        // `magic`, `generation`, `root`, `chunk_root` and `log_root` of `struct btrfs_super_block`.
-        let mut words = [[0; 8]; 5];
-        file.read_exact_at(words.as_flattened_mut(), (64 << 10) + 64)
-            .ok()?;
-        let [magic, generation, _, _, log_root] = words;
-        (&magic == b"_BHRfS_M").then(|| Superblock {
-            generation: u64::from_le_bytes(generation),
-            has_log: log_root != [0; 8],
-        })
-    }
+/// Reads the generation from below DRBD. Returns `None` if `disk` has no Btrfs or cannot be read.
+pub(crate) fn generation_on(disk: &Path) -> Option<u64> {
+    let file = fs::File::open(disk).ok()?;
+    // DRBD writes past the page cache of the backing device.
+    posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).ok()?;
+    Some(node_ops::mounts::find_btrfs(disk).ok()??.generation)
 }
 
 /// The records of one resource.

@@ -163,10 +163,11 @@ impl Exchange {
         let mut requests = self.markers();
         requests.retain(|marker| marker.kind == MarkerKind::LookAfterLoss);
         let look = || {
-            let superblock = before.superblock()?;
+            let generation = before.generation()?;
             let state = self.drbd.snapshot(OPERATION_DUMP_TIMEOUT).ok()?;
             let after = Evidence::new(state.resource(&self.resource)?, before.generations);
-            Some(after.generations_of_absent_peers(superblock))
+            let peers = after.absent_peers_in_sync().into_iter();
+            Some(peers.map(move |node_id| (node_id, generation)))
         };
         let known = (!before.drbd.connected()).then(look).flatten();
         // The handler does not wait for the state directory.
@@ -188,10 +189,12 @@ impl Exchange {
                 .for_each(Generations::forget_arrival);
             return true;
         }
-        let Some((records, superblock)) = evidence.generations.zip(evidence.superblock()) else {
+        let Some((records, generation)) = evidence.generations.zip(evidence.generation()) else {
             return true;
         };
-        let _ = records.record_arrival(superblock.generation);
+        // A disk that has stayed attached may only have missed the superblock that was in flight
+        // when the link failed. After an attach, the exact generation is recorded already.
+        let _ = records.record_arrival(generation.saturating_add(1));
         let is_discarded = evidence.arrival().is_some_and(|it| it.is_discarded);
         if is_discarded || evidence.drbd.primary_peer().is_some() {
             return true;
@@ -203,10 +206,7 @@ impl Exchange {
             let Some(said) = self.peers.get(&id).and_then(|peer| peer.testimony) else {
                 return !self.wire.reaches(id) || self.begun.elapsed() > SOURCE_TIMEOUT;
             };
-            if said
-                .arrived_with
-                .is_some_and(|it| it < superblock.generation)
-            {
+            if said.arrived_with.is_some_and(|it| it < generation) {
                 let guards = GuardFiles {
                     state_dir: records.state_dir.clone(),
                     drbd_names: self.objects.clone(),
@@ -214,7 +214,7 @@ impl Exchange {
                 };
                 // The links in the runtime directory suffice for the refusal.
                 let _ = guards.apply(GuardEvent::UnreplicatedWrites);
-                let _ = records.record_peers([(id, superblock.generation)]);
+                let _ = records.record_peers([(id, generation)]);
                 // The source must hear that now, because the refusal ends the connection.
                 let peer = self.peers.entry(id).or_default();
                 peer.questions.extend(peer.last_question);

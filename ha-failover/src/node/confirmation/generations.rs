@@ -5,7 +5,7 @@ use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::threads;
 use crate::model::facts::{Disk, Drbd, Role};
 use crate::node::Node;
-use crate::state::generations::{Generations, Superblock};
+use crate::state::generations::{Generations, generation_on};
 
 impl Node {
     pub(in crate::node) fn generations(&self) -> Generations {
@@ -15,8 +15,8 @@ impl Node {
         }
     }
 
-    fn superblock(&self) -> Option<Superblock> {
-        Superblock::read(&self.conf.facts.volumes.get(&self.resource.volume)?.disk)
+    fn generation(&self) -> Option<u64> {
+        generation_on(&self.conf.facts.volumes.get(&self.resource.volume)?.disk)
     }
 
     /// Records the generation of a replica that has just been attached, and the generations that the
@@ -26,10 +26,10 @@ impl Node {
         let records = self.generations();
         let _ = self.tidy(|| records.publish(&self.resource.name));
         let _ = self.with_evidence(|evidence| {
-            if let Some(superblock) = evidence.superblock()
+            if let Some(generation) = evidence.generation()
                 && evidence.drbd.role != Role::Primary
             {
-                let _ = self.tidy(|| records.record_arrival(superblock.generation));
+                let _ = self.tidy(|| records.record_arrival(generation));
             }
         });
     }
@@ -43,8 +43,9 @@ impl Node {
             return;
         }
         let _ = self.with_evidence(|evidence| {
-            if let Some(superblock) = evidence.superblock() {
-                let known = evidence.generations_of_absent_peers(superblock);
+            if let Some(generation) = evidence.generation() {
+                let peers = evidence.absent_peers_in_sync().into_iter();
+                let known = peers.map(|node_id| (node_id, generation));
                 let _ = self.tidy(|| records.record_peers(known));
             }
         });
@@ -61,7 +62,7 @@ impl Node {
         if !has_consistent_disks || seen.asynchronous() || self.generations().arrival().is_some() {
             return;
         }
-        let Some(Superblock { generation, .. }) = self.superblock() else {
+        let Some(generation) = self.generation() else {
             return;
         };
         let ids = peers.iter().filter(has_followed);
@@ -73,7 +74,7 @@ impl Node {
     /// The generation with which this node has left, if its replica was complete `before`.
     pub(crate) fn generation_at_departure(&self, before: &Drbd) -> Option<u64> {
         let is_whole = before.all_disks(Disk::UpToDate) && self.generations().arrival().is_none();
-        Some(is_whole.then(|| self.superblock())??.generation)
+        is_whole.then(|| self.generation())?
     }
 
     /// Records that `peer` has left with `generation`.

@@ -8,7 +8,7 @@ use crate::base::runtime;
 use crate::model::facts::{Disk, Drbd, Protocol, Role};
 use crate::node::drbd::{facts, role};
 use crate::state::confirmed_policy;
-use crate::state::generations::{Arrival, Generations, Superblock};
+use crate::state::generations::{Arrival, Generations, generation_on};
 use crate::state::resync_markers::{Marker, MarkerKind, UNCONFIRMED_RESYNC_DIR, drbd_object_names};
 
 /// A node's statement to one peer, from its kernel's state and its records.
@@ -154,22 +154,21 @@ impl<'a> Evidence<'a> {
             .is_some_and(|store| connected.any(|it| covers(store, it)))
     }
 
-    /// The store's superblock, if its disk holds a consistent state.
-    pub(super) fn superblock(&self) -> Option<Superblock> {
+    /// The store's Btrfs generation, if its disk holds a consistent state.
+    pub(super) fn generation(&self) -> Option<u64> {
         use DiskState::{Consistent, Outdated, UpToDate};
         let is_whole = |it: &&Device| matches!(it.disk_state, Outdated | Consistent | UpToDate);
-        Superblock::read(self.store().filter(is_whole)?.backing_dev.as_ref()?)
+        generation_on(self.store().filter(is_whole)?.backing_dev.as_ref()?)
     }
 
-    /// The generation that each disconnected peer must have, by node ID. `superblock` must have been
-    /// read before the kernel's state.
+    /// The node IDs of the disconnected peers that must have this replica's generation, which must
+    /// have been read before the kernel's state.
     ///
     /// A peer has every completed write of this replica until DRBD begins a generation without it.
-    /// But the write of the superblock itself may have reached only the local disk, if requests are
-    /// pending, or were pending at a crash.
-    pub(super) fn generations_of_absent_peers(&self, superblock: Superblock) -> Vec<(u32, u64)> {
-        let is_usable =
-            |it: &&Device| it.disk_state != DiskState::Outdated && !self.drbd.asynchronous();
+    /// If a node crashes just while the superblock is in flight, the peer is copied in full without
+    /// need. Allowing for that would let an image pass that lacks a whole transaction.
+    pub(super) fn absent_peers_in_sync(&self) -> Vec<u32> {
+        let is_usable = |it: &&Device| it.disk_state != DiskState::Outdated;
         let Some(store) = self.store().filter(is_usable) else {
             return Vec::new();
         };
@@ -178,25 +177,16 @@ impl<'a> Evidence<'a> {
         let mut peers: Vec<_> = absent
             .filter_map(|connection| {
                 let seen = &connection.peer_device(store.volume)?.statistics;
-                Some((node_id(connection), seen.bitmap_uuid, seen.out_of_sync))
+                Some((node_id(connection), seen.bitmap_uuid))
             })
             .collect();
-        // DRBD 8.4 has no connection while it is StandAlone.
-        if self.resource.connections.is_empty() {
-            peers.extend(
-                store
-                    .out_of_sync
-                    .map(|marked| (0, store.bitmap_uuid, marked)),
-            );
+        // While it is StandAlone, DRBD 8.4 has no connection, and reports on the device instead.
+        if store.out_of_sync.is_some() && self.resource.connections.is_empty() {
+            peers.push((0, store.bitmap_uuid));
         }
         // The lowest bit of a UUID only shows the role.
-        peers.retain(|(_, bitmap_uuid, _)| bitmap_uuid.is_none_or(|uuid| uuid.0 & !1 == 0));
-        let generations = peers.into_iter().map(|(node_id, _, marked)| {
-            let is_idle = store.statistics.upper_pending == 0 && marked.0 == 0;
-            let unsure = u64::from(!is_idle && !superblock.has_log);
-            (node_id, superblock.generation.saturating_sub(unsure))
-        });
-        generations.collect()
+        peers.retain(|(_, uuid)| uuid.is_none_or(|it| it.0 & !1 == 0) && !self.drbd.asynchronous());
+        peers.into_iter().map(|(node_id, _)| node_id).collect()
     }
 }
 
