@@ -344,6 +344,9 @@ pub(crate) struct Restorable {
     pub(crate) is_unfinished: bool,
     /// The last attempt to restore it has failed.
     pub(crate) has_failed: bool,
+    /// The mounts from outside the store that a restore would add.
+    #[serde(default)]
+    pub(crate) outside_store: Vec<ha_failover::Finding>,
 }
 
 /// How far a root file system is from being a subvolume.

@@ -14,10 +14,11 @@ use std::path::{Path, PathBuf};
 use bounded_read::Limit;
 use btrfs_ops::Uuid;
 use confined_fs::Owner;
-use ha_container::Bytes;
 use ha_container::own_files::{OwnFile, Relocation};
 use ha_container::subvolumes::Quota;
+use ha_container::{Bytes, MountEntry, Usage};
 use lxc_rs::ConfigFile;
+use node_ops::paths::resolve_where;
 use node_ops::with_path_moved;
 use serde::{Deserialize, Serialize};
 
@@ -160,6 +161,35 @@ impl Manifest {
 
     pub(crate) fn mount_sources(&self) -> impl Iterator<Item = &MountSource> {
         self.mounted.iter().flat_map(|mounted| &mounted.sources)
+    }
+
+    /// The mount entries of `config` that a restore neither brings data for nor redirects into the container's directory.
+    pub(crate) fn host_mounts(&self, config: &[u8]) -> Vec<MountEntry> {
+        let files = self
+            .files
+            .iter()
+            .map(|it| (it.path.path(), &it.content.0[..]));
+        let (gone, own): (Vec<_>, Vec<_>) = files
+            .filter(|(path, _)| path.is_relative() || is_gone(path))
+            .partition(|(path, _)| path.is_absolute());
+        let config = ConfigFile::parse(config);
+        let usage = Usage::with_files(self.home.path(), &config, [&gone[..], &own].concat());
+        let homes = [&self.home, &self.rootfs].into_iter().chain(&self.aliases);
+        let saved = self.mount_sources().flat_map(|it| [&it.path, &it.real]);
+        let restored = homes.chain(saved).map(Bytes::path);
+        let restored = restored.chain(gone.iter().map(|(path, _)| *path));
+        let restored = Vec::from_iter(restored.filter(|path| path.is_absolute()));
+        let is_restored = |entry: &MountEntry| {
+            let mut written = entry.host_paths();
+            written.retain(|(_, is_writable)| *is_writable);
+            let is_covered = |path: &Path| {
+                let path = resolve_where(path, &|_| false);
+                restored.iter().any(|dir| path.starts_with(dir))
+            };
+            !written.is_empty() && written.iter().all(|(path, _)| is_covered(path))
+        };
+        let mounts = usage.mounts().iter().filter(|entry| !is_restored(entry));
+        mounts.cloned().collect()
     }
 
     /// For a configuration without this data: an older release took the snapshot, or it is incomplete.

@@ -101,6 +101,8 @@ pub struct Description {
     pub annotation: Option<String>,
     /// The containers to restore first: it mounts from their directories, or a part of what they mount.
     pub needs: Vec<String>,
+    /// The mount entries for which a restore brings no data, such as those of the host's directories.
+    pub host_mounts: Vec<ha_container::MountEntry>,
     pub(crate) mounts: Vec<PathBuf>,
 }
 
@@ -214,8 +216,9 @@ impl Repository {
     pub(crate) fn describe(&self, source: RestoreSource<'_>) -> Result<Description> {
         let all = self.required_entries(source.container)?;
         let entry = source.find(&self.dir.join(source.container), &all)?;
-        let (_, manifest) = self.read_config(source.container, entry)?;
+        let (config, manifest) = self.read_config(source.container, entry)?;
         Ok(Description {
+            host_mounts: manifest.host_mounts(&config),
             container: source.container.to_owned(),
             snapshot: entry.name.clone(),
             needs: manifest

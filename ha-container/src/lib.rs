@@ -10,6 +10,7 @@ pub mod import;
 #[doc(hidden)]
 pub mod migration;
 mod mount;
+mod outside;
 pub mod own_files;
 mod settings;
 mod space;
@@ -20,6 +21,7 @@ pub mod users;
 pub use bytes::Bytes;
 pub use error::{Error, Result};
 pub use mount::MountEntry;
+pub use outside::{OutsideMount, outside_mounts};
 pub use settings::{Setting, command_words, is_command};
 pub use space::Budget;
 pub use usage::{Place, Role, Usage, Used};

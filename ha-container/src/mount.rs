@@ -148,7 +148,8 @@ impl MountEntry {
             let values = self.options.iter();
             let values = values.filter_map(|own| own.as_bytes().strip_prefix(option.as_bytes()));
             let dirs = values.flat_map(|value| value.split(|byte| *byte == b':'));
-            paths.extend(dirs.map(|dir| (PathBuf::from(OsStr::from_bytes(dir)), writable)));
+            let dirs = dirs.filter(|dir| !dir.is_empty());
+            paths.extend(dirs.map(|dir| (Path::new("/").join(OsStr::from_bytes(dir)), writable)));
         }
         // CIFS names its shares //HOST/SHARE.
         if !self.source.as_os_str().as_bytes().starts_with(b"//") {
@@ -206,6 +207,10 @@ mod tests {
             (
                 "overlay data overlay lowerdir=/a:/b,upperdir=/c,workdir=/d",
                 vec![("/a", false), ("/b", false), ("/c", true), ("/d", true)],
+            ),
+            (
+                "overlay data overlay lowerdir=/a,upperdir=c",
+                vec![("/a", false), ("/c", true)],
             ),
             ("/a data none bind,relative", vec![]),
             ("//nas/a data cifs defaults", vec![]),

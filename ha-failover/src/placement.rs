@@ -173,6 +173,9 @@ pub struct Resource {
     /// `disk_timeout` as written; see [`Resource::disk_timeout`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) disk_timeout: Option<duration::Timeout>,
+    /// The host's paths, outside the store, to which the containers may write although the data there does not move with them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub node_local: Vec<PathBuf>,
     /// The automatic failover settings, if enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub automatic: Option<Automatic>,

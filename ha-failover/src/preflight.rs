@@ -14,6 +14,7 @@ mod exchange;
 mod fence_devices;
 mod host;
 pub(crate) mod installed;
+mod outside_store;
 mod proposal;
 mod rehearsal;
 mod report;
@@ -27,7 +28,8 @@ use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
 use crate::model::facts::{Disk, Facts};
 use crate::model::readiness::{self, Blocks};
-use crate::model::request::Request;
+use crate::model::request::{Armed, Request};
+use crate::node::Node;
 use crate::node::managers::boot_findings;
 use crate::placement::Resource;
 
@@ -35,6 +37,7 @@ pub use crate::base::reserve;
 pub(crate) use crate::model::preflight::{Published, Reuse};
 pub(crate) use exchange::{Reply, exchange};
 pub use fence_devices::take_unfinished;
+pub use outside_store::mounts_outside_store;
 pub use proposal::Proposal;
 pub use rehearsal::rehearse;
 pub use report::Report;
@@ -78,8 +81,10 @@ pub(crate) fn against_switchover(
     if source.iter().any(|f| f.code == Code::ClientNetworkDown) {
         target.retain(|f| f.code != Code::ClientNetworkDown);
     }
-    // Only the active node can tell whether the options select the right subvolume.
-    source.retain(|f| !urgent && f.code == Code::MountOptionRejected);
+    // Only the active node can tell whether the options select the right subvolume, and where the containers write.
+    source.retain(|f| {
+        !urgent && matches!(f.code, Code::MountOptionRejected | Code::MountOutsideStore)
+    });
     [target, source].concat()
 }
 
@@ -129,6 +134,15 @@ pub(crate) fn check(
         let network = host.client_network(resource, facts, &known);
         report.failing =
             is_active(facts) && (state_dir.is_some() || network.is_some() || storage_fails(facts));
+        // No move of the agent depends on these findings, so it does not wait for the store.
+        if !cluster.for_agent && outside_store::is_readable(facts) {
+            // As errors they would fail `init --check`, and with it the replacement of a node.
+            let outside = outside_store::of_placed_containers(resource).into_iter();
+            report.findings.extend(outside.map(|finding| Finding {
+                severity: Severity::Warning,
+                ..finding
+            }));
+        }
         let agent = agents.get(&resource.name);
         report.findings.extend(state_dir);
         if report
@@ -188,6 +202,16 @@ pub fn obstacle(cluster: &Cluster, resource: &str) -> crate::base::error::Result
         .find(|f| f.blocks() >= Blocks::Container))
 }
 
+/// The first mount whose data a switchover from this node would leave behind. A move that has no urgent cause, such as a
+/// failback, must not begin with one.
+#[doc(hidden)]
+#[must_use]
+pub fn data_left_behind(resource: &Resource) -> Option<Finding> {
+    outside_store::of_placed_containers(resource)
+        .into_iter()
+        .next()
+}
+
 /// Checks that this node can write the resource's state directory.
 #[must_use]
 pub fn state_dir(cluster: &Cluster, resource: &Resource) -> Option<Finding> {
@@ -199,6 +223,56 @@ fn storage_fails(facts: &Facts) -> bool {
     let store = facts.mount.store.as_ref();
     volumes.any(|v| v.disk != Disk::UpToDate)
         || store.is_some_and(|s| s.read_only || !s.device_errors.is_empty())
+}
+
+/// The mounts whose data an operator's `release` would leave behind, unless this node is failing or the service is down
+/// already.
+pub(crate) fn check_release(
+    cluster: &Cluster,
+    (resource, facts): Subject<'_>,
+    request: &Request,
+) -> Vec<Finding> {
+    let is_planned = matches!(request, Request::Release { peer_armed, .. } if *peer_armed != Armed::Alone)
+        && !cluster.for_agent
+        && facts
+            .open
+            .as_ref()
+            .is_none_or(|open| open.request != request.name());
+    if !is_planned || !outside_store::is_readable(facts) || storage_fails(facts) {
+        return Vec::new();
+    }
+    let findings = outside_store::of_placed_containers(resource);
+    let host_fails = || {
+        let known = requirements::latest(cluster, &[(resource, facts)], &Published::new());
+        let mut host = host::Host::new(cluster);
+        host.state_dir(resource).is_some() || host.client_network(resource, facts, &known).is_some()
+    };
+    if findings.is_empty() || host_fails() {
+        return Vec::new();
+    }
+    findings
+}
+
+/// The mounts from outside the store that a `rollback` would bring back with the snapshot's configuration.
+pub(crate) fn check_rollback(node: &Node, facts: &Facts, request: &Request) -> Vec<Finding> {
+    let (
+        Request::Rollback {
+            container, name, ..
+        },
+        true,
+    ) = (request, outside_store::is_readable(facts))
+    else {
+        return Vec::new();
+    };
+    let resource = node.resource();
+    let findings = |usage: Option<ha_container::Usage>| {
+        let mounts = usage.as_ref().map_or(&[][..], |usage| usage.mounts());
+        mounts_outside_store(container, mounts, &resource.mount, resource)
+    };
+    let present = findings(ha_container::Usage::read(&resource.lxcpath.join(container)).ok());
+    let mut new = findings(node.usage_in_snapshot(container, name));
+    new.retain(|finding| !present.contains(finding));
+    new
 }
 
 /// Why the service would not start on this node after a `handover`, while another node still runs it.

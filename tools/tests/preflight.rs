@@ -24,17 +24,17 @@ script hook true; script up true; ln -s /srv/store1/shared link
 
 const NEEDS: &str = r#"
 mkdir /srv/store1/shared
-echo "$H/listed listed none bind,create=dir 0 0" >/srv/store1/fstab
+echo "$H/listed listed none bind,ro,create=dir 0 0" >/srv/store1/fstab
 printf 'lxc.net.1.type = veth\nlxc.net.1.link = br9\n' >/srv/store1/net.conf
 cat >>$C <<END
 lxc.include = /srv/store1/net.conf
 lxc.net.1.script.up = $H/up
 lxc.mount.fstab = /srv/store1/fstab
-lxc.mount.entry = $H/media media none bind,create=dir 0 0
-lxc.mount.entry = $H/my\040files files none bind,create=dir 0 0
-lxc.mount.entry = $H/file file none bind,create=file 0 0
+lxc.mount.entry = $H/media media none bind,ro,create=dir 0 0
+lxc.mount.entry = $H/my\040files files none bind,ro,create=dir 0 0
+lxc.mount.entry = $H/file file none bind,ro,create=file 0 0
 lxc.mount.entry = $H/link shared none bind,create=dir 0 0
-lxc.mount.entry = $H/spare spare none bind,optional,create=dir 0 0
+lxc.mount.entry = $H/spare spare none bind,ro,optional,create=dir 0 0
 lxc.hook.pre-start = $H/hook Swordfish
 lxc.hook.clone = $H/spare/clone
 lxc.environment = PASSWORD=Swordfish
@@ -247,7 +247,7 @@ fn each_fault_degrades_and_refuses(cluster: &Cluster, faults: &[(&str, &str, &st
 }
 
 fn every_command_notices_an_edit(cluster: &Cluster) {
-    let entry = "lxc.mount.entry = /run/new new none bind,create=dir";
+    let entry = "lxc.mount.entry = /run/new new none bind,ro,create=dir";
     sh(
         cluster,
         "node1",

@@ -8,7 +8,7 @@ use ha_container::migration::{Obstacle, Progress, Scope};
 use ha_failover::placement::Fence;
 use ha_failover::secret::Withheld;
 use ha_failover::setup::SetupFile;
-use ha_failover::{Cluster, Resource, Result};
+use ha_failover::{Cluster, Finding, Resource, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::base::error::Context;
@@ -103,6 +103,9 @@ pub struct MoveState {
     pub obstacles: Vec<Obstacle>,
     /// Whether the store has backup settings.
     pub has_backups: bool,
+    /// The container's mounts from outside the store that the destination does not accept. Only the source knows them.
+    #[serde(default)]
+    pub outside_store: Vec<Finding>,
 }
 
 /// Some backups on a target.
@@ -135,6 +138,9 @@ pub struct Backup {
     pub snapshot: String,
     /// The containers that must be restored before it.
     pub needs: Vec<String>,
+    /// The mount entries for which a restore brings no data. They may have passwords in them, so they stay on the node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub host_mounts: Vec<String>,
     /// Backups of releases up to 0.2.2 have none.
     pub record: Option<Record>,
 }

@@ -261,6 +261,9 @@ impl Planner<'_> {
         for finding in self.facts.data_in_use(name) {
             plan.finding(finding);
         }
+        for finding in &self.source.outside_store {
+            plan.finding(finding.clone());
+        }
         if !self
             .facts_there
             .drbd

@@ -130,23 +130,21 @@ impl Restore {
     ) -> Result<()> {
         let (resource, node, is_all) = (&self.resource, &active.name, self.containers.is_empty());
         found.retain(|it| !is_all || !it.exists || it.is_unfinished);
-        // One damaged backup must not keep a whole cluster down.
-        for Restorable { backup, .. } in found.iter().filter(|it| is_all && it.has_failed) {
-            let name = &backup.container;
-            let left = format!(
-                "container {name}, whose restore has failed; `failover restore {resource} {name}` tries again, and `--snapshot TIME` selects an older backup"
-            );
-            plan.step(
-                node,
-                "skip-container",
-                format!("leave container {name} out"),
-                move |reporter| {
-                    reporter.omit(left);
-                    Ok(())
-                },
-            );
+        // One backup that cannot be restored must not keep a whole cluster down.
+        found.retain(|restorable| {
+            let Some(left) = self.why_left_out(restorable).filter(|_| is_all) else {
+                return true;
+            };
+            let text = format!("leave container {} out", restorable.backup.container);
+            plan.step(node, "skip-container", text, move |reporter| {
+                reporter.omit(left);
+                Ok(())
+            });
+            false
+        });
+        for finding in found.iter().flat_map(|it| &it.outside_store) {
+            plan.finding(finding.clone());
         }
-        found.retain(|it| !is_all || !it.has_failed);
         found.sort_by_key(|it| {
             it.backup
                 .record
@@ -246,6 +244,22 @@ impl Restore {
             self.remind(plan, active, placement.resource(resource)?, record);
         }
         Ok(())
+    }
+
+    /// What a restore of all containers reports instead of restoring this one.
+    fn why_left_out(&self, restorable: &Restorable) -> Option<String> {
+        let (resource, name) = (&self.resource, &restorable.backup.container);
+        if let Some(Finding {
+            evidence, remedy, ..
+        }) = restorable.outside_store.first()
+        {
+            return Some(format!(
+                "container {name}: {evidence}; {remedy}; then run `failover restore {resource}` again"
+            ));
+        }
+        restorable.has_failed.then(|| format!(
+            "container {name}, whose restore has failed; `failover restore {resource} {name}` tries again, and `--snapshot TIME` selects an older backup"
+        ))
     }
 
     /// All are stopped first, because they may share data. After a failure, each starts again: as it was, or restored.

@@ -5,7 +5,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use confined_fs::Dir;
+use ha_container::{MountEntry, Usage};
 use ha_failover::backups::Recorder;
+use ha_failover::preflight::mounts_outside_store;
 use ha_failover::{Resource, Result, exit};
 use node_ops::program::{self, Ended, Ran};
 use serde::de::DeserializeOwned;
@@ -130,10 +132,24 @@ pub(super) fn forget(local: &Local, resource: &str) -> Result<()> {
 
 pub(super) fn find(local: &Local, resource: &str, selection: Selection) -> Result<Vec<Restorable>> {
     let cluster = local.cluster()?;
-    let Resource { lxcpath, mount, .. } = cluster.placement().resource(resource)?;
-    let restorable = |backup: Backup| {
-        let home = lxcpath.join(&backup.container);
+    let resource @ Resource { lxcpath, mount, .. } = cluster.placement().resource(resource)?;
+    let restorable = |mut backup: Backup| {
+        let (name, lines) = (&backup.container, std::mem::take(&mut backup.host_mounts));
+        let home = lxcpath.join(name);
+        let entries = lines
+            .iter()
+            .filter_map(|it| MountEntry::parse(it.as_bytes()));
+        let mut outside_store =
+            mounts_outside_store(name, &Vec::from_iter(entries), mount, resource);
+        // A mount that the placed container has already must not keep it from being repaired.
+        if resource.containers.iter().any(|it| it.name == *name)
+            && let Ok(usage) = Usage::read(&home)
+        {
+            let present = mounts_outside_store(name, usage.mounts(), mount, resource);
+            outside_store.retain(|finding| !present.contains(finding));
+        }
         Restorable {
+            outside_store,
             has_failed: failure_marker(mount, &backup.container).exists(),
             exists: home.symlink_metadata().is_ok(),
             is_unfinished: [UNFINISHED, RESTORED]

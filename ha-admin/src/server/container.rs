@@ -21,7 +21,8 @@ use ha_container::own_files::Relocation;
 use ha_container::subvolumes::{remove_tree, wait_for_space};
 use ha_container::{Usage, exposure};
 use ha_failover::placement::is_plain_name;
-use ha_failover::{Cluster, Code, Finding, Result};
+use ha_failover::preflight::mounts_outside_store;
+use ha_failover::{Cluster, Code, Finding, Resource, Result};
 use lxc_rs::{ConfigFile, Container, ContainerName, CreateSpec, LxcPath, Template};
 use nix::fcntl::{Flock, FlockArg};
 
@@ -108,6 +109,16 @@ pub(super) fn inspect(cluster: &Cluster, new: &CreateContainer) -> Result<Inspec
         &LxcPath::new(lxcpath).context("cannot open the lxcpath")?,
         &new.extra_config,
     ));
+    // It fails only without subordinate IDs, which the planner reports.
+    if let Ok(config) = config::generate(new, ConfigFile::default()) {
+        let usage = Usage::of(&lxcpath.join(name), &config);
+        findings.extend(mounts_outside_store(
+            name,
+            usage.mounts(),
+            &resource.mount,
+            resource,
+        ));
+    }
     Ok(Inspection {
         findings,
         built: false,
@@ -138,8 +149,7 @@ pub(super) fn build(cluster: &Cluster, new: &CreateContainer) -> Result<()> {
             removed.context(what)?;
         }
     }
-    let target = node.resource().lxcpath.join(&new.name);
-    let built = assemble(&staging, &target, new, what).and_then(|()| {
+    let built = assemble(&staging, node.resource(), new, what).and_then(|()| {
         // No agent may start it before all nodes know it.
         node.keep_stopped(&new.name)
             .context("cannot write to the store")?;
@@ -180,7 +190,7 @@ pub(super) fn finish(cluster: &Cluster, resource: &str, name: &str) -> Result<Ve
         .collect())
 }
 
-fn assemble(staging: &Dir, target: &Path, new: &CreateContainer, what: &str) -> Result<()> {
+fn assemble(staging: &Dir, resource: &Resource, new: &CreateContainer, what: &str) -> Result<()> {
     let lxcpath = LxcPath::new(staging.path()).context(what)?;
     let import = fill(&lxcpath, new).context(what)?;
     let home = staging.dir(&new.name).context(what)?;
@@ -193,7 +203,14 @@ fn assemble(staging: &Dir, target: &Path, new: &CreateContainer, what: &str) -> 
     config.write(&file).context(what)?;
     // Makes liblxc validate the settings.
     Container::open(&lxcpath, new.name.as_str()).context(what)?;
-    complete(&home, target, import, &new.lacks).context(what)
+    // The mounts that a template adds are known only now.
+    let usage = Usage::of(home.path(), &config);
+    let outside = mounts_outside_store(&new.name, usage.mounts(), &resource.mount, resource);
+    if let Some(finding) = outside.into_iter().next() {
+        return Err(failed(format!("{what}: {}", finding.evidence)).remedy(finding.remedy));
+    }
+    let target = resource.lxcpath.join(&new.name);
+    complete(&home, &target, import, &new.lacks).context(what)
 }
 
 fn complete(

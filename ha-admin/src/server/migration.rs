@@ -1,6 +1,8 @@
 //! Runs the steps of a move with the program `backup`.
 
+use ha_container::Usage;
 use ha_failover::Result;
+use ha_failover::preflight::mounts_outside_store;
 
 use super::backups::command;
 use super::local::{Local, when_unlocked};
@@ -10,7 +12,15 @@ use crate::base::error::{Context, failed};
 use crate::model::backup_program::{Move, MoveState, MoveStep, Request};
 
 pub(super) fn inspect(local: &Local, what: Box<Move>, step: MoveStep) -> Result<MoveState> {
-    start(local, what, step)?.reply()
+    let is_source = matches!(step, MoveStep::InspectSource);
+    let mut state: MoveState = start(local, what.clone(), step)?.reply()?;
+    let (name, from) = (&what.container, &what.from);
+    if is_source && let Ok(usage) = Usage::read(&from.lxcpath.join(name)) {
+        let cluster = local.cluster()?;
+        let destination = cluster.placement().resource(&what.to.resource)?;
+        state.outside_store = mounts_outside_store(name, usage.mounts(), &from.mount, destination);
+    }
+    Ok(state)
 }
 
 pub(super) fn perform(local: &mut Local, what: Box<Move>, step: MoveStep) -> Result<()> {

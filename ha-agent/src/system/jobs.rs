@@ -126,6 +126,9 @@ impl Runner {
             StoreJob::ReportResyncEnd => step(&|node| node.report_end_of_resync())?,
             StoreJob::CheckStateDir => agent::can_record(entry.files().state_dir, &resource.name)?,
             StoreJob::CheckSwitchover(to) => {
+                if let Some(finding) = preflight::data_left_behind(resource) {
+                    return Err(Failure::new(FailureKind::Refused, finding));
+                }
                 let plan = operate::plan_switch(cluster, &resource.name, Some(&to));
                 // With etcd a switchover needs no ssh, so an unreachable peer is no obstacle.
                 if let Ok(EventKind::Refused(why)) = plan.map(|event| event.what) {

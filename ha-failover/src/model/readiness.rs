@@ -124,6 +124,7 @@ pub const TABLE: &[Rule] = table! {
     FenceDeviceUnusable            Failover   FenceDevice,
     FreshnessNotProved             Failover   NodeConfig,
     NoQuorum                       Failover   NodeConfig,
+    MountOutsideStore              Switchover ContainerConfig,
     NotAtBoot                      Switchover NodeConfig,
     SharedSecretDiffers            Switchover NodeConfig,
     AgentWarns                     Nothing    NodeConfig,

@@ -99,6 +99,7 @@ pub(super) fn plan(
 ) -> std::result::Result<Plan, Refusal> {
     let is_host = node.host().is_some();
     let ignores_edit = node.host().is_some_and(|node| node.ignores_edit());
+    let new_mounts = (node.host()).map(|node| preflight::check_rollback(node, facts, request));
     let resource = node.resource();
     let mut answers = active.answers(&resource.name);
     if *request == Request::Start {
@@ -109,10 +110,12 @@ pub(super) fn plan(
     let objections = &mut answers.objections;
     objections.extend(disks_too_small(cluster, resource, facts, request));
     objections.extend(damaged_sources(cluster, resource, request));
+    objections.extend(new_mounts.into_iter().flatten());
+    let subject = (resource, &*facts);
     if is_host {
         objections.extend(unusable_keep_directory(facts, request));
+        objections.extend(preflight::check_release(cluster, subject, request));
     }
-    let subject = (resource, &*facts);
     objections.extend(preflight::check_handover(cluster, subject, request));
     facts.answers = answers;
     let mut plan = planner::plan(facts, resource, request)?;

@@ -108,6 +108,7 @@ impl ResourceBuilder {
             hooks: Hooks::default(),
             start_failed: None,
             client_network: None,
+            node_local: Vec::new(),
             disk_timeout: None,
             automatic: None,
             containers: Vec::new(),
@@ -192,6 +193,12 @@ impl ResourceBuilder {
     /// Sets the policy for a container that fails to start.
     pub fn start_failed(mut self, policy: StartFailed) -> Self {
         self.resource.start_failed = Some(policy);
+        self
+    }
+
+    /// Adds a path to [`Resource::node_local`].
+    pub fn node_local(mut self, path: impl Into<PathBuf>) -> Self {
+        self.resource.node_local.push(path.into());
         self
     }
 

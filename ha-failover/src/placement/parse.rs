@@ -86,6 +86,8 @@ pub(super) struct RawResource {
     deadlines: Deadlines,
     start_failed: Option<StartFailed>,
     client_network: Option<Vec<ClientNetwork>>,
+    #[serde(default)]
+    node_local: Vec<Spanned<PathBuf>>,
     disk_timeout: Option<duration::Timeout>,
     automatic: Option<Spanned<Automatic>>,
     #[serde(default)]
@@ -235,6 +237,10 @@ pub(super) fn check(mut raw: RawResource, version: i64) -> Result<Resource, Wron
         }
         mount_options.push(option.into_inner());
     }
+    // An empty path is the beginning of every other.
+    if let Some(path) = (raw.node_local.iter()).find(|it| it.get_ref().as_os_str().is_empty()) {
+        return Err((path.span().start, "node_local: a path is empty".into()));
+    }
     let mut containers: Vec<ContainerSpec> = Vec::new();
     let mut defined = BTreeSet::new();
     let names: BTreeSet<String> = raw
@@ -303,6 +309,11 @@ pub(super) fn check(mut raw: RawResource, version: i64) -> Result<Resource, Wron
         deadlines: raw.deadlines,
         start_failed: raw.start_failed,
         client_network: raw.client_network,
+        node_local: raw
+            .node_local
+            .into_iter()
+            .map(Spanned::into_inner)
+            .collect(),
         disk_timeout: raw.disk_timeout,
         automatic: automatic.transpose()?,
         containers,

@@ -146,6 +146,7 @@ struct ResourceTable<'a> {
     deadlines: &'a Deadlines,
     start_failed: Option<StartFailed>,
     client_network: &'a Option<Vec<ClientNetwork>>,
+    node_local: Option<&'a [std::path::PathBuf]>,
     disk_timeout: Option<Timeout>,
     automatic: Option<AutomaticTable<'a>>,
     container: Vec<ContainerTable<'a>>,
@@ -203,6 +204,7 @@ impl<'a> ResourceTable<'a> {
             deadlines: &resource.deadlines,
             start_failed: resource.start_failed,
             client_network: &resource.client_network,
+            node_local: Some(&resource.node_local[..]).filter(|all| !all.is_empty()),
             disk_timeout: resource.disk_timeout,
             automatic: resource.automatic.as_ref().map(|automatic| AutomaticTable {
                 endpoints: &automatic.endpoints,

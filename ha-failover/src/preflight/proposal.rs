@@ -8,7 +8,7 @@ use std::time::Duration;
 use drbd_conf::{Config, NodeView};
 use node_ops::links::Link;
 
-use super::installed;
+use super::{installed, outside_store};
 use crate::base::finding::{Code, Finding, Severity};
 use crate::control::agent;
 use crate::control::cluster::Cluster;
@@ -350,7 +350,10 @@ impl<'a> Proposal<'a> {
             all.extend(logins(was, now, host.name));
             if active && same_store {
                 all.extend(self.health_checks(present, was, now, host.name));
-                all.extend(missing_containers(was, now).filter(|_| self.disks));
+                if self.disks {
+                    all.extend(missing_containers(was, now));
+                    all.extend(new_mounts_outside_store(was, now));
+                }
             }
         }
         all
@@ -443,6 +446,16 @@ fn missing_containers<'r>(
     added
         .filter(|c| now.lxcpath.is_dir() && !now.lxcpath.join(&c.name).join("config").exists())
         .map(|c| readiness::missing_container(now, &c.name))
+}
+
+/// The mounts from outside the store of containers that the change adds, and those that it no longer declares.
+fn new_mounts_outside_store(was: &Resource, now: &Resource) -> Vec<Finding> {
+    let mut findings = outside_store::of_placed_containers(now);
+    if !findings.is_empty() {
+        let known = outside_store::of_placed_containers(was);
+        findings.retain(|finding| !known.contains(finding));
+    }
+    findings
 }
 
 /// Tries the changed `ssh` entries of the peers.

@@ -288,6 +288,8 @@ codes! {
     InterfaceDetached = "interface-detached",
     /// `failover-agent` reports a risk that does not prevent a failover yet.
     AgentWarns = "agent-warns",
+    /// A container has a writable mount whose data would stay on its node in a switchover.
+    MountOutsideStore = "mount-outside-store",
 }
 
 impl fmt::Display for Code {

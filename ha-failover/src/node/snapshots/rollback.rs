@@ -27,6 +27,15 @@ const OLD_SPARE: &str = ".rollback";
 const ROOTFS: &str = "lxc.rootfs.path";
 
 impl Node {
+    /// What the container would use after a rollback; `None` if the snapshot cannot be opened.
+    pub(crate) fn usage_in_snapshot(&self, container: &str, name: &str) -> Option<Usage> {
+        let (record, _) = self.open_snapshot(container, name).ok()?;
+        let files = record.own_files();
+        let saved = files.iter().map(|it| (it.path.as_path(), &it.content[..]));
+        let (home, config) = (self.resource.lxcpath.join(container), record.config());
+        Some(Usage::with_files(&home, &ConfigFile::parse(config), saved))
+    }
+
     pub(in crate::node) fn roll_back(&self, container: &str, name: &str) -> Performed {
         self.ensure_mounted()?;
         let lxc = |e: lxc_rs::Error| failed(chain(&e));

@@ -247,7 +247,7 @@ impl<'a> Check<'a> {
         if has("optional") || has("relative") || !(bind || path.starts_with("/dev")) {
             return;
         }
-        let remedy = "provide it as on the active node, or mark the mount entry `optional`";
+        let remedy = "provide it as on the active node";
         if !self.require("mount source", path, remedy) || !bind {
             return;
         }

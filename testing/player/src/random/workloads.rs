@@ -3,6 +3,7 @@
 use testkit::BOTH;
 
 use super::generator::{Draw, Table};
+use crate::observation::SERVICE_DIR;
 
 /// More would make each observation slow, and fill the stores.
 pub(super) const MOST_CONTAINERS: usize = 7;
@@ -81,7 +82,7 @@ fn mount(d: &mut Draw<'_>) -> Option<String> {
             format!("mkdir -pm 777 ../{owner}/data; "),
             format!("/srv/$S/containers/{owner}/data mnt/{owner}-data none bind,optional,create=dir"),
         ),
-        (3, _) => (String::new(), "/run/service mnt/host none bind,optional,create=dir".into()),
+        (3, _) => (String::new(), format!("{SERVICE_DIR} mnt/host none bind,optional,create=dir")),
         _ => (
             "mkdir -pm 777 data; touch data.conf; chmod 666 data.conf; \
              echo \"lxc.mount.entry = $PWD/data.conf mnt/conf none bind,optional,create=file\" >>config; ".into(),
@@ -95,8 +96,15 @@ fn mount(d: &mut Draw<'_>) -> Option<String> {
         ),
         _ => format!("echo \"lxc.mount.entry = {entry}\" >>config"),
     };
+    // A directory of the host must be declared first.
+    let declare = match entry.starts_with(SERVICE_DIR) {
+        true => format!(
+            "$A? sed -i -e /^node_local/d -e '/^lxcpath/a node_local = [\"{SERVICE_DIR}\"]' {PLACEMENT}\n$A? failover apply\n"
+        ),
+        false => String::new(),
+    };
     d.text(&format!(
-        "$S? cd containers/$C || exit; {prepare}{add}\n$A? failover restart $S $C"
+        "{declare}$S? cd containers/$C || exit; {prepare}{add}\n$A? failover restart $S $C"
     ))
 }
 

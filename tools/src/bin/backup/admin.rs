@@ -89,6 +89,9 @@ fn backup(found: Description) -> Backup {
         container: found.container,
         snapshot: found.snapshot,
         needs: found.needs,
+        host_mounts: (found.host_mounts.iter())
+            .map(|entry| entry.to_line().to_string_lossy().into_owned())
+            .collect(),
     }
 }
 
