@@ -1,4 +1,4 @@
-//! The values of 0.2's exit statuses. `cargo semver-checks` compares only their names.
+//! The values of the released exit statuses. `cargo semver-checks` compares only their names.
 
 use ha_failover::exit;
 

@@ -71,8 +71,7 @@ fn draw(history: &History) -> Option<String> {
     Some(picture.to_svg())
 }
 
-/// What 0.2.1 added.
-mod since_0_2_1 {
+mod doctor_drill_and_helper {
     use std::ffi::OsStr;
     use std::net::IpAddr;
     use std::os::unix::net::UnixStream;

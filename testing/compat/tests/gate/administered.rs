@@ -7,13 +7,13 @@ use std::path::Path;
 use serde_json::{Value, json};
 use testkit::{BOTH, PLACEMENT_FILE};
 
-use crate::build::{assert_no_breaks, frozen, is_since_0_2_2, read_json};
+use crate::build::{assert_no_breaks, frozen, is_since, read_json};
 use crate::cluster::{Cluster, INSTALLED, LXCPATH};
 use crate::freeze::save;
 use crate::logins::admin_call;
 use crate::session::documents;
 use crate::stored::lost;
-use crate::{enabled, manifests};
+use crate::{backups, enabled, manifests, moves};
 
 /// A directory on the host that the container `idle` mounts.
 pub(crate) const SHARED: &str = "/run/shared";
@@ -82,7 +82,7 @@ pub(crate) fn send_to_lost_target() -> String {
 }
 
 /// Adds the stopped container `idle` with a snapshot, and runs the checks. Needs the agents and ssh.
-pub(crate) fn record(cluster: &Cluster, version: &str, dir: &Path) {
+pub(crate) fn record(cluster: &Cluster, dir: &Path) {
     create_shared_directory(cluster);
     cluster.sh("node1", ": >/run/rootfs/bin/busybox");
     cluster.run(
@@ -93,14 +93,20 @@ pub(crate) fn record(cluster: &Cluster, version: &str, dir: &Path) {
     cluster.shell(
         "node1",
         &format!(
-            "cd {LXCPATH}/idle; echo 'lxc.mount.entry = {SHARED} mnt none bind,create=dir' >>config
+            "cd {LXCPATH}/idle; echo 'lxc.mount.entry = {SHARED} mnt none bind,ro,create=dir' >>config
             btrfs subvolume create rootfs/nested; echo nested >rootfs/nested/data"
         ),
     );
-    if is_since_0_2_2(version) {
-        manifests::add(cluster);
-        enabled::record(cluster, dir);
-    }
+    manifests::add(cluster);
+    backups::add_mounted_data(cluster);
+    enabled::record(cluster, dir);
+    backups::record_received_container(cluster);
+    moves::record(cluster);
+    cluster.run_expecting(
+        "node1",
+        "failover checklist --tick capacity --by Ann",
+        &[0, 10],
+    );
     cluster.run_incomplete("node1", "failover snapshot r0 idle --name first");
     for check in CHECKS {
         cluster.run("node1", &format!("failover {check} r0 --rate 0"));
@@ -147,10 +153,30 @@ pub(crate) fn check_disk_identity(cluster: &Cluster, version: &str) {
 }
 
 /// Before the store is mounted, only the stored requirements tell the standby that it lacks a directory.
-pub(crate) fn check_requirements(cluster: &Cluster) {
-    let status = query(cluster, "node2", "status r0 --here");
-    let findings = &status["resources"][0]["preflight"]["findings"];
-    assert_finding(findings, "requirement-missing", SHARED);
+pub(crate) fn check_requirements(cluster: &Cluster, version: &str) {
+    let findings = || {
+        let mut status = query(cluster, "node2", "status r0 --here");
+        status["resources"][0]["preflight"]["findings"].take()
+    };
+    if is_since(version, "0.2.3") {
+        assert!(!findings().to_string().contains(SHARED));
+    }
+    assert_finding(
+        &with_idle_required(cluster, findings),
+        "requirement-missing",
+        SHARED,
+    );
+}
+
+/// Since 0.2.3, the stored requirements name the containers that are kept stopped, which need nothing. Runs `check` while
+/// those of node2 name none.
+pub(crate) fn with_idle_required<T>(cluster: &Cluster, check: impl FnOnce() -> T) -> T {
+    const FILE: &str = "/var/lib/ha-failover/r0/requirements.json";
+    let script = format!(r#"cp {FILE} /run; sed -i 's/"kept_stopped":[^]]*],//' {FILE}"#);
+    cluster.sh("node2", &script);
+    let result = check();
+    cluster.sh("node2", &format!("cp /run/requirements.json {FILE}"));
+    result
 }
 
 /// With node1 active.
@@ -176,15 +202,23 @@ pub(crate) fn check_records(cluster: &Cluster, version: &str) {
     testkit::assert_names(sent.stderr_text(), &[LOST_TARGET]);
 }
 
+/// Since 0.2.3. A file of ticks that cannot be read leaves its items open.
+pub(crate) fn check_ticks(cluster: &Cluster, version: &str) {
+    let ticks = stored(version, "node1/.config/ticks.json");
+    assert_eq!(ticks["capacity"]["by"], "Ann");
+    let examined = admin_call(cluster, "node1", &json!({"examine": {"doctor": false}}));
+    assert_no_breaks(version, &lost("ticks", &ticks, &examined["ticks"]));
+}
+
 /// Rolls `idle` back, after the loss of its side files and of the data in its nested subvolume.
 pub(crate) fn check_rollback(cluster: &Cluster, version: &str) {
     let damage = "rm -r hooks fstab rootfs/nested/data; : >extra.conf; sed -i /fstab/d config";
     cluster.sh("node1", &format!("set -e; cd {LXCPATH}/idle; {damage}"));
-    if is_since_0_2_2(version) {
+    if is_since(version, "0.2.2") {
         manifests::remove(cluster);
     }
     cluster.run("node1", "failover rollback r0 idle first");
-    if is_since_0_2_2(version) {
+    if is_since(version, "0.2.2") {
         manifests::assert_kept(cluster, "idle");
     }
     assert_side_files(cluster, "idle");

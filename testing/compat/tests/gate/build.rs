@@ -55,7 +55,7 @@ impl Build {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Reads a source file, which different versions keep in different directories.
+    /// Reads a source file, from the first of `dirs` that has it.
     pub(crate) fn source_file(&self, dirs: &[&str], name: &str) -> String {
         let mut paths = dirs.iter().map(|dir| self.source.join(dir).join(name));
         let path = paths.find(|path| path.exists());
@@ -74,27 +74,19 @@ pub(crate) fn releases() -> impl Iterator<Item = &'static str> {
     lines.map(|line| line.split_once(' ').unwrap().0)
 }
 
-/// The releases whose output is frozen. 0.2 changed the JSON and the exit statuses of 0.1, and added the daemons.
-pub(crate) fn releases_since_0_2() -> impl Iterator<Item = &'static str> {
-    releases().skip(1)
+/// The only release whose programs, interfaces and protocols are frozen.
+pub(crate) fn last_release() -> &'static str {
+    releases().last().unwrap()
 }
 
-/// The releases that have the administrative commands, and whose protocols are frozen.
-pub(crate) fn releases_since_0_2_1() -> impl Iterator<Item = &'static str> {
-    releases().skip(2)
+/// The release `first` and all later ones.
+pub(crate) fn releases_since(first: &'static str) -> impl Iterator<Item = &'static str> {
+    releases().skip_while(move |release| *release != first)
 }
 
-pub(crate) fn is_since_0_2_1(version: &str) -> bool {
-    releases_since_0_2_1().any(|release| release == version)
-}
-
-/// The releases that have `failover enable`.
-pub(crate) fn releases_since_0_2_2() -> impl Iterator<Item = &'static str> {
-    releases().skip(3)
-}
-
-pub(crate) fn is_since_0_2_2(version: &str) -> bool {
-    releases_since_0_2_2().any(|release| release == version)
+/// Whether `version` is `first` or a later release.
+pub(crate) fn is_since(version: &str, first: &'static str) -> bool {
+    releases_since(first).any(|release| release == version)
 }
 
 pub(crate) fn read(path: impl AsRef<Path>) -> String {

@@ -8,7 +8,7 @@ use serde_json::Value;
 use testkit::{BOTH, DEADLINE, wait_until};
 use uml_lab::{Command, Output, Ssh};
 
-use crate::build::{Build, is_since_0_2_1};
+use crate::build::Build;
 
 /// Where the packages install the programs. The kernel and `authorized_keys` keep this path over an upgrade.
 pub(crate) const INSTALLED: &str = "/usr/lib/ha-failover";
@@ -18,16 +18,21 @@ pub(crate) const LXCPATH: &str = "/srv/store1/containers";
 pub(crate) const LOGIN: &str =
     "#!/bin/sh\nHOME=/run PATH=/usr/lib/ha-failover:$PATH exec sh -c \"$SSH_ORIGINAL_COMMAND\"\n";
 
-pub(crate) fn placement(version: &str, automatic: bool) -> String {
-    let mut etcd = "[resource.automatic]\nengine = \"etcd\"\nendpoints = [\"http://10.0.254.3:2379\"]\nsingle_witness = true\nlease = \"40s\"\n".to_owned();
-    let mut manual = testkit::PLACEMENT.replace("boot = \"15s\"", "boot = \"90s\"");
-    if is_since_0_2_1(version) {
-        let ssh = "nodes.node1.ssh = \"node1\"\nnodes.node2.ssh = \"node2\"\n[resource.fence]";
-        manual = manual.replace("[resource.fence]", ssh);
-        // Slow, so that it costs no CPU and raises no false alarm on a busy host.
-        etcd += "heartbeat = { port = 7700, interval = \"2s\", timeout = \"120s\" }\n";
-    }
-    manual + if automatic { &etcd } else { "" }
+/// The heartbeat is slow, so that it costs no CPU and raises no false alarm on a busy host.
+const WITH_ETCD: &str = r#"[resource.automatic]
+engine = "etcd"
+endpoints = ["http://10.0.254.3:2379"]
+single_witness = true
+lease = "40s"
+heartbeat = { port = 7700, interval = "2s", timeout = "120s" }
+"#;
+
+pub(crate) fn placement(automatic: bool) -> String {
+    let ssh = "nodes.node1.ssh = \"node1\"\nnodes.node2.ssh = \"node2\"\n[resource.fence]";
+    let manual = testkit::PLACEMENT
+        .replace("boot = \"15s\"", "boot = \"90s\"")
+        .replace("[resource.fence]", ssh);
+    manual + if automatic { WITH_ETCD } else { "" }
 }
 
 pub(crate) fn quorum_placement() -> String {
@@ -125,21 +130,9 @@ impl Cluster {
         );
     }
 
-    /// Lets the peer run the installed `failover` over ssh.
-    pub(crate) fn start_sshd(&self, node: &str) {
-        self.serve_ssh(node, |key| {
-            self.put(node, "/run/peer.pub", key);
-            self.run(node, "failover peer-key /run/peer.pub")
-        });
-    }
-
     /// Gives the peer an administrator's login, through a script such as [`LOGIN`].
-    pub(crate) fn start_admin_sshd(&self, node: &str, script: &str) {
-        self.put(node, "/run/login", script);
-        self.serve_ssh(node, |key| format!("command=\"/run/login\" {key}"));
-    }
-
-    fn serve_ssh(&self, name: &str, authorize: impl FnMut(&str) -> String) {
+    pub(crate) fn start_admin_sshd(&self, name: &str, script: &str) {
+        self.put(name, "/run/login", script);
         let node = self.node(name);
         let hosts = [
             testkit::HOSTS[0],
@@ -147,7 +140,8 @@ impl Cluster {
             ("node3", "10.0.254.3"),
         ];
         let keys = self.keys.get_or_init(|| Ssh::new(&node, &hosts).unwrap());
-        keys.serve(&node, authorize).unwrap();
+        keys.serve(&node, |key| format!("command=\"/run/login\" {key}"))
+            .unwrap();
     }
 
     /// Leaves a test of this program running in a node, and waits until it has created `file`.
@@ -289,7 +283,6 @@ impl Cluster {
     /// Waits until only `active` runs the container and its peer could take over.
     pub(crate) fn await_redundant(&self, active: &str) {
         if self.automatic {
-            // 0.2 reports these states only as text.
             self.await_installed_agent(active, |status| status["text"] == "serves here");
             self.await_installed_agent(peer_of(active), |status| {
                 status["text"] == format!("{active} serves, this node could take over")

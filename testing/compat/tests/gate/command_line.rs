@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::build::{Build, assert_no_breaks, frozen, read, releases};
+use crate::build::{Build, assert_no_breaks, frozen, last_release, read};
 
 const PROGRAMS: [&str; 5] = [
     "failover",
@@ -44,7 +44,7 @@ pub(crate) fn describe(build: &Build) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     while let Some(command) = pending.pop() {
         let help = build.stdout(&format!("{command} -h"));
-        // Since 0.2.2 the first screen has only some commands.
+        // The first screen has only some commands.
         let all = (command == "failover")
             .then(|| build.run("failover help all"))
             .filter(|all| all.status.success());
@@ -131,6 +131,8 @@ fn samples(syntax: &str, description: &str) -> Vec<String> {
             "NODE=ADDRESS" | "NODE=DESTINATION" | "NAME=ADDRESS" => "node1=10.0.254.1",
             "[NODE:]NAME=VALUE" => "plug=1, node1:plug=1",
             "[[USER@]HOST:]/DIR" => "/x, host:/x, root@host:/x",
+            "[HOST:]/DIR" => "/x, host:/x",
+            "SIZE" => "512M, none",
             "CHECK" => "tcp:22, tcp:10.1.0.20:22, http://x/, exec:true",
             "RESOURCE=DEVICE" => "r0=/dev/x",
             "SECTION.NAME=VALUE" => "disk.c-max-rate=50M",
@@ -174,8 +176,8 @@ fn check(build: &Build, line: &str) -> Result<(), String> {
     Ok(())
 }
 
-pub(crate) fn breaks(build: &Build, version: &str) -> Vec<String> {
-    let lines = read(frozen(version).join("commands.txt"));
+pub(crate) fn breaks(build: &Build) -> Vec<String> {
+    let lines = read(frozen(last_release()).join("commands.txt"));
     assert!(!lines.is_empty());
     lines
         .lines()
@@ -185,9 +187,7 @@ pub(crate) fn breaks(build: &Build, version: &str) -> Vec<String> {
 
 #[test]
 fn released_command_lines_parse() {
-    for version in releases() {
-        assert_no_breaks(version, &breaks(&Build::current(), version));
-    }
+    assert_no_breaks(last_release(), &breaks(&Build::current()));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use testkit::BOTH;
 
 use crate::administered::{query, stored};
-use crate::build::{assert_no_breaks, frozen, read, releases_since_0_2_2};
+use crate::build::{assert_no_breaks, frozen, last_release, read, releases_since};
 use crate::cluster::{Cluster, LXCPATH};
 use crate::freeze::download;
 use crate::logins::{self, Step, admin_call, on_standby};
@@ -15,14 +15,15 @@ use crate::services::{self, FENCE_AGENT, NOTIFICATIONS, RECEIVER, SECRET};
 use crate::stored::lost;
 
 /// The directory of `enable backups`. node1 is its host.
-const TARGET: &str = "/run/target";
+pub(crate) const TARGET: &str = "/run/target";
 const JOBS: &str = "store/.ha-failover/backups";
 const CONFIG: &str = "/var/lib/ha-failover/.config";
 const BACKUP_KEY: &str = "/etc/ha-failover/backup/id_ed25519";
 
-/// Runs the logins to the backup host on the node itself.
+/// Runs the logins to the backup host on the node itself. Other logins need a copy of the real client.
 const LOCAL_SSH: &str = r#"#!/bin/sh
 case "$*" in *HostKeyAlias=ha-failover-backup*) for last; do :; done; exec sh -c "$last" ;; esac
+[ ! -e /run/real-ssh ] || exec /run/real-ssh "$@"
 exit 255
 "#;
 
@@ -30,7 +31,7 @@ const ENABLE_FENCING: &str = "failover --json enable fencing --agent /run/fence-
                               --password-file /run/secret --parameter 'plug={node}'";
 const ENABLE_BACKUPS: &str = "failover --json enable backups --to node1:/run/target";
 
-/// They follow [`logins::STEPS`], whose backups the first one reads.
+/// They follow [`logins::STEPS`], whose backups the first one reads. The first two change nothing.
 const STEPS: [Step; 7] = [
     Step {
         client: "node1",
@@ -102,14 +103,14 @@ pub(crate) fn restore(cluster: &Cluster, dir: &Path) {
 }
 
 /// The record of a drill comes from another run, because a drill leaves its container's programs on the disks.
-fn prepare_steps(cluster: &Cluster, version: &str) {
+fn put_drill_record(cluster: &Cluster, version: &str) {
     let drill = read(frozen(version).join("stored/drill/drill.json"));
     cluster.put("node1", "/var/lib/ha-failover/r0/drill.json", &drill);
-    services::start_receivers(cluster);
 }
 
-pub(crate) fn record_steps(cluster: &Cluster, version: &str, dir: &Path) {
-    prepare_steps(cluster, version);
+pub(crate) fn record_steps(cluster: &Cluster, dir: &Path) {
+    put_drill_record(cluster, last_release());
+    services::start_receivers(cluster);
     logins::record_steps(cluster, dir, &STEPS);
 }
 
@@ -154,27 +155,31 @@ pub(crate) fn check_records(cluster: &Cluster, version: &str) {
     assert_eq!(of("gone")["removed"], true, "{status:#}");
 }
 
-/// After [`logins::STEPS`], and after a new snapshot of `app`.
-pub(crate) fn check_steps(cluster: &Cluster, version: &str) {
+pub(crate) fn keep_backup_logins_local(cluster: &Cluster) {
     for node in BOTH {
         cluster.put(node, "/usr/bin/ssh", LOCAL_SSH);
     }
+}
+
+/// After a new snapshot of `app`, which must reach the stored target.
+pub(crate) fn check_send_and_drill_record(cluster: &Cluster, version: &str) {
+    keep_backup_logins_local(cluster);
     let streams = || cluster.sh("node1", &format!("ls {TARGET}/r0/app/*.stream"));
     let before = streams().lines().count();
     cluster.run("node1", "backup run send r0");
     assert_eq!(streams().lines().count(), before + 1);
 
-    prepare_steps(cluster, version);
+    put_drill_record(cluster, version);
     let examined = admin_call(cluster, "node1", &json!({"examine": {"doctor": false}}));
     let drill = stored(version, "drill/drill.json");
-    let mut breaks = lost("drill", &drill, &examined["drills"]["r0"]);
-    let dir = frozen(version).join("protocols");
-    breaks.extend(logins::step_breaks(cluster, &dir, &STEPS));
-    // Release 0.2.2 deleted the settings, and with them the retention. The server still has to follow that request.
-    breaks.retain(|it| {
-        !(it.starts_with("disable-backups, client: request") && it.contains("/backup/r0.conf"))
-    });
-    assert_no_breaks(version, &breaks);
+    assert_no_breaks(version, &lost("drill", &drill, &examined["drills"]["r0"]));
+}
+
+/// Changes the stored configuration, in manual mode. On the last release's cluster, that follows [`logins::STEPS`].
+pub(crate) fn check_changes(cluster: &Cluster, version: &str) {
+    services::start_receivers(cluster);
+    let first = if version == last_release() { 0 } else { 2 };
+    logins::check_steps(cluster, version, "protocols", &STEPS[first..]);
 
     for node in BOTH {
         let headers = cluster.sh(node, &format!("cat {NOTIFICATIONS}"));
@@ -199,7 +204,7 @@ pub(crate) fn check_steps(cluster: &Cluster, version: &str) {
 /// The product only appends to this journal, which it opens to do so.
 #[test]
 fn released_configuration_journal_is_read_without_losing_a_field() {
-    for version in releases_since_0_2_2() {
+    for version in releases_since("0.2.2") {
         let dir = frozen(version).join("stored/node1/.config");
         let records = Journal::in_dir(&dir).read().unwrap().records;
         let mut breaks = Vec::new();
@@ -228,7 +233,7 @@ fn released_configuration_journal_is_read_without_losing_a_field() {
 #[test]
 fn systemd_units_enabled_by_a_release_are_still_shipped() {
     let current = crate::build::Build::current();
-    for version in releases_since_0_2_2() {
+    for version in releases_since("0.2.2") {
         let units = read(frozen(version).join("stored/test-only/node1.units"));
         assert!(!units.is_empty());
         for unit in units.lines() {

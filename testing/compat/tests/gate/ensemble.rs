@@ -8,7 +8,7 @@ use std::path::Path;
 use serde_json::json;
 use testkit::BOTH;
 
-use crate::build::{Build, assert_no_breaks, frozen};
+use crate::build::{Build, assert_no_breaks, frozen, last_release};
 use crate::cluster::Cluster;
 use crate::freeze::{self, download};
 use crate::logins::{self, Step};
@@ -36,8 +36,8 @@ const RENEW: Step = on_node1(
 );
 
 /// Boots the stored cluster, and gives it a new etcd.
-pub(crate) fn record(build: &Build, version: &str, dir: &Path) {
-    let cluster = freeze::resume(build, version);
+pub(crate) fn record(build: &Build, dir: &Path) {
+    let cluster = freeze::resume(build);
     cluster.start_admin_sshd("node3", logins::TAP);
     reopen::enter_manual_mode(&cluster);
     // As the earlier checks do.
@@ -92,7 +92,7 @@ pub(crate) fn record(build: &Build, version: &str, dir: &Path) {
 
 pub(crate) fn check(cluster: &Cluster, version: &str) {
     let dir = frozen(version).join("ensemble");
-    assert_no_breaks(version, &logins::step_breaks(cluster, &dir, &[DISABLE]));
+    logins::check_steps(cluster, version, "ensemble", &[DISABLE]);
 
     // The members' data has etcd's format and is not frozen, so they found their cluster again.
     let units = testkit::side_by_side(MEMBERS, |node| {
@@ -114,10 +114,14 @@ pub(crate) fn check(cluster: &Cluster, version: &str) {
 
     let client = || cluster.sh("node1", &format!("cat {CLIENT}"));
     let released = client();
-    let mut breaks = logins::step_breaks(cluster, &dir, &[RENEW]);
-    for session in Session::all_in(&dir.join("calls")) {
-        breaks.extend(logins::server_breaks(cluster, "node2", &session, ""));
-    }
-    assert_no_breaks(version, &breaks);
+    logins::check_steps(cluster, version, "ensemble", &[RENEW]);
     assert_ne!(client(), released);
+    if version == last_release() {
+        for session in Session::all_in(&dir.join("calls")) {
+            assert_no_breaks(
+                version,
+                &logins::server_breaks(cluster, "node2", &session, ""),
+            );
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! Generates the frozen files of a release by running its own programs. Started by `testing/compat/freeze`.
+//! Generates the frozen files of the last release by running its own programs. Started by `testing/compat/freeze`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,13 +6,10 @@ use std::path::Path;
 
 use testkit::BOTH;
 
-use crate::build::{
-    Build, assert_no_breaks, frozen, host_sh, is_since_0_2_1, is_since_0_2_2, releases_since_0_2,
-};
+use crate::build::{Build, assert_no_breaks, frozen, host_sh, last_release};
 use crate::cluster::{Cluster, LOGIN, LXCPATH, placement};
 use crate::{
-    administered, agent, command_line, datagrams, enabled, ensemble, etcd, interface, logins,
-    markers, reopen,
+    administered, agent, command_line, enabled, ensemble, etcd, interface, logins, markers, reopen,
 };
 
 /// Since 0.2.2, the nodes' clocks begin here when a cluster is stored, and an hour later when it is restored. Its
@@ -23,15 +20,15 @@ pub(crate) const RESTORED_AT: &str = "2021-01-01T01:00:00Z";
 #[test]
 #[ignore = "run by testing/compat/freeze"]
 fn record_the_fixtures_of_a_release() {
-    let Ok(version) = std::env::var("FREEZE") else {
-        return testkit::skip("FREEZE names no release");
-    };
-    let (build, dir) = (Build::release(&version), frozen(&version));
+    let version = last_release();
+    if !std::env::var("FREEZE").is_ok_and(|wanted| wanted == version) {
+        return testkit::skip("FREEZE does not name the last release");
+    }
+    let (build, dir) = (Build::release(version), frozen(version));
     let write = |name: &str, lines| save_lines(&dir.join(name), lines);
     write("commands.txt", command_line::describe(&build));
-    assert_no_breaks(&version, &command_line::breaks(&build, &version));
+    assert_no_breaks(version, &command_line::breaks(&build));
 
-    let has_daemons = releases_since_0_2().any(|release| release == version);
     // Each run has other times and UUIDs, so these are generated only when they are missing.
     let record = |name: &str, into: &dyn Fn(&Path)| {
         if !dir.join(name).exists() {
@@ -40,37 +37,24 @@ fn record_the_fixtures_of_a_release() {
             fs::rename(staging.path(), dir.join(name)).unwrap();
         }
     };
-    record("stored", &|dir| {
-        record_cluster(&build, &version, has_daemons, dir)
-    });
-    if is_since_0_2_2(&version) {
-        record("stored/drill", &|dir| {
-            markers::record_drill(&build, &version, dir)
-        });
-        record("stored/faults", &|dir| {
-            markers::record_faults(&build, &version, dir)
-        });
-        record("ensemble", &|dir| ensemble::record(&build, &version, dir));
-    }
-    if is_since_0_2_1(&version) {
-        record("protocols", &|dir| record_protocols(&build, &version, dir));
-    }
-    if has_daemons {
-        write("interface.txt", interface::describe(&build, &version));
-        write("answers.txt", reopen::answers(&build).unwrap());
-    }
+    record("stored", &|dir| record_cluster(&build, dir));
+    record("stored/drill", &|dir| markers::record_drill(&build, dir));
+    record("stored/faults", &|dir| markers::record_faults(&build, dir));
+    record("stored/ahead", &|dir| markers::record_ahead(&build, dir));
+    record("ensemble", &|dir| ensemble::record(&build, dir));
+    record("protocols", &|dir| record_protocols(&build, dir));
+    write("interface.txt", interface::describe(&build));
+    write("answers.txt", reopen::answers(&build).unwrap());
 }
 
 /// Takes a cluster through backups, a switchover and a failover, shuts it down, and saves what it stored.
-fn record_cluster(build: &Build, version: &str, automatic: bool, dir: &Path) {
+fn record_cluster(build: &Build, dir: &Path) {
     let drbd_conf = testkit::fenced().replace("net {", "net { verify-alg crc32c;");
-    let (placement, administered) = (placement(version, automatic), is_since_0_2_1(version));
+    let placement = placement(true);
     fs::write(dir.join("drbd.conf"), &drbd_conf).unwrap();
     fs::write(dir.join("placement.toml"), &placement).unwrap();
     let mut cluster = Cluster::boot("compat-freeze", &drbd_conf, &placement, build).unwrap();
-    if is_since_0_2_2(version) {
-        cluster.set_clocks(STORED_AT);
-    }
+    cluster.set_clocks(STORED_AT);
     // The node's busybox is mounted over an empty file, which keeps the binary out of the fixtures.
     cluster.sh(
         "node1",
@@ -78,9 +62,7 @@ fn record_cluster(build: &Build, version: &str, automatic: bool, dir: &Path) {
         echo 'lxc.mount.entry = /bin/busybox bin/busybox none bind,ro' >>/run/app.config",
     );
     cluster.initialize();
-    if administered {
-        administered::add_side_files(&cluster, "app");
-    }
+    administered::add_side_files(&cluster, "app");
 
     // A full and an incremental backup.
     for content in ["first", "second"] {
@@ -101,15 +83,11 @@ fn record_cluster(build: &Build, version: &str, automatic: bool, dir: &Path) {
             "backup send --from /srv/store1/backups --to /run/backups --files",
         );
     }
-    if administered {
-        cluster.run("node1", &administered::send_to_lost_target());
-    }
+    cluster.run("node1", &administered::send_to_lost_target());
 
     cluster.release_to("node2");
-    if automatic {
-        for node in BOTH {
-            cluster.start_installed_agent(node);
-        }
+    for node in BOTH {
+        cluster.start_installed_agent(node);
     }
     cluster.await_redundant("node2");
     cluster.fail("node2");
@@ -117,15 +95,11 @@ fn record_cluster(build: &Build, version: &str, automatic: bool, dir: &Path) {
     cluster.install("node2", build);
     cluster.rejoin("node2");
 
-    if automatic {
-        for node in BOTH {
-            cluster.start_admin_sshd(node, LOGIN);
-        }
-        if administered {
-            administered::record(&cluster, version, dir);
-        }
-        record_agents(&cluster, dir);
+    for node in BOTH {
+        cluster.start_admin_sshd(node, LOGIN);
     }
+    administered::record(&cluster, dir);
+    record_agents(&cluster, dir);
     download(&cluster, "node1", "/run/backups", &dir.join("backups"));
     let record = cluster.sh("node1", "cat /srv/store1/.ha-failover/owner.json");
     save(
@@ -175,7 +149,8 @@ fn record_agents(cluster: &Cluster, dir: &Path) {
 }
 
 /// Boots the stored cluster with the release's programs and tapped logins, until node1 is active and node2 could take over.
-pub(crate) fn resume(build: &Build, version: &str) -> Cluster {
+pub(crate) fn resume(build: &Build) -> Cluster {
+    let version = last_release();
     let cluster = reopen::restore_cluster(version, build).unwrap();
     administered::create_shared_directory(&cluster);
     reopen::resume_agents(&cluster, version);
@@ -189,26 +164,19 @@ pub(crate) fn resume(build: &Build, version: &str) -> Cluster {
 /// Records what the release's programs tell each other.
 ///
 /// `reopen::check_protocols` repeats the part in manual mode, in the same order.
-fn record_protocols(build: &Build, version: &str, dir: &Path) {
-    let cluster = resume(build, version);
+fn record_protocols(build: &Build, dir: &Path) {
+    let cluster = resume(build);
     agent::start_tap(&cluster);
-    datagrams::start_capture(&cluster);
-    if is_since_0_2_2(version) {
-        agent::record_obstacle(&cluster, dir);
-    }
-    administered::check_rollback(&cluster, version);
+    agent::record_obstacle(&cluster, dir);
+    administered::check_rollback(&cluster, last_release());
 
     reopen::enter_manual_mode(&cluster);
     logins::record_steps(&cluster, dir, &logins::STEPS);
-    if is_since_0_2_2(version) {
-        enabled::record_steps(&cluster, version, dir);
-    }
-    datagrams::resync(&cluster);
+    enabled::record_steps(&cluster, dir);
     logins::record_switchover(&cluster, dir);
 
     agent::record_switchovers(&cluster, dir);
     cluster.end_agent("node1");
-    datagrams::record(&cluster, dir);
     agent::record_calls(&cluster, dir);
 }
 

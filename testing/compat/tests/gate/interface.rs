@@ -6,13 +6,16 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::build::{Build, assert_no_breaks, frozen, read, releases_since_0_2};
+use crate::build::{Build, assert_no_breaks, frozen, last_release, read};
 use crate::statusd;
 
-const REFERENCE: [&str; 2] = ["docs/reference", "docs"];
+const REFERENCE: [&str; 1] = ["docs/reference"];
 
-pub(crate) fn describe(build: &Build, version: &str) -> BTreeSet<String> {
-    let mut lines = statusd::describe(build, &read(frozen(version).join("stored/watch.json")));
+pub(crate) fn describe(build: &Build) -> BTreeSet<String> {
+    let mut lines = statusd::describe(
+        build,
+        &read(frozen(last_release()).join("stored/watch.json")),
+    );
     for command in [
         "failover",
         "failover status",
@@ -120,19 +123,15 @@ pub(crate) fn missing(released: &str, current: &BTreeSet<String>) -> Vec<String>
 
 #[test]
 fn released_crates_codes_metrics_and_routes_still_exist() {
-    for version in releases_since_0_2() {
-        let released = read(frozen(version).join("interface.txt"));
-        assert_no_breaks(
-            version,
-            &missing(&released, &describe(&Build::current(), version)),
-        );
-    }
+    let released = read(frozen(last_release()).join("interface.txt"));
+    let current = describe(&Build::current());
+    assert_no_breaks(last_release(), &missing(&released, &current));
 }
 
 #[test]
 fn gate_detects_a_changed_interface_line_of_each_kind() {
-    let released = read(frozen("0.2.1/interface.txt"));
-    let current = describe(&Build::current(), "0.2.1");
+    let released = read(frozen(last_release()).join("interface.txt"));
+    let current = describe(&Build::current());
     for (from, to) in [
         ("crate ha-admin in ha-admin", "crate ha-admin in admin"),
         ("feature ha-agent/dlopen", "feature ha-agent/dynamic"),

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use testkit::DEADLINE;
 use uml_lab::Command;
 
-use crate::build::{assert_no_breaks, frozen, read, releases_since_0_2_1};
+use crate::build::{assert_no_breaks, frozen, last_release, read};
 use crate::cluster::{Cluster, INSTALLED, peer_of};
 use crate::freeze::{download, save_lines};
 use crate::session::{Protocol, Session, describe_requests, describe_result, documents, stand_in};
@@ -87,8 +87,8 @@ pub(crate) const STEPS: [Step; 11] = [
     },
 ];
 
-fn recording(version: &str, name: &str) -> PathBuf {
-    frozen(version).join("protocols").join(name)
+fn recording(name: &str) -> PathBuf {
+    frozen(last_release()).join("protocols").join(name)
 }
 
 /// Runs a command, saves the sessions that `server` had meanwhile, and describes the result.
@@ -213,7 +213,20 @@ pub(crate) fn server_breaks(
     breaks
 }
 
-pub(crate) fn step_breaks(cluster: &Cluster, dir: &Path, steps: &[Step]) -> Vec<String> {
+/// Runs the commands with the current programs: against the recordings in the directory `name` on the last release's
+/// cluster, and over ssh on that of an earlier one, which needs the nodes' sshd.
+pub(crate) fn check_steps(cluster: &Cluster, version: &str, name: &str, steps: &[Step]) {
+    if version == last_release() {
+        let breaks = step_breaks(cluster, &frozen(version).join(name), steps);
+        return assert_no_breaks(version, &breaks);
+    }
+    for step in steps {
+        cluster.sh(step.client, step.prepare);
+        cluster.run_incomplete(step.client, step.command);
+    }
+}
+
+fn step_breaks(cluster: &Cluster, dir: &Path, steps: &[Step]) -> Vec<String> {
     let (mut breaks, mut replayed) = (Vec::new(), BTreeSet::new());
     let known = Vec::from_iter(
         steps
@@ -235,15 +248,15 @@ pub(crate) fn step_breaks(cluster: &Cluster, dir: &Path, steps: &[Step]) -> Vec<
 }
 
 /// The session in which a node ran its half of the switchover.
-fn half(version: &str, name: &str) -> Session {
-    let mut sessions = Session::all_in(&recording(version, name)).into_iter();
+fn half(name: &str) -> Session {
+    let mut sessions = Session::all_in(&recording(name)).into_iter();
     let runs = |session: &Session| session.requests().iter().any(|line| line["ask"] == "run");
     sessions.find(runs).unwrap()
 }
 
 /// Switches over from node1 to node2 with the requests of a released coordinator.
-pub(crate) fn switchover_breaks(cluster: &Cluster, version: &str) -> Vec<String> {
-    let [handover, release] = ["handover", "release"].map(|name| half(version, name));
+pub(crate) fn switchover_breaks(cluster: &Cluster) -> Vec<String> {
+    let [handover, release] = ["handover", "release"].map(|name| half(name));
     std::thread::scope(|scope| {
         let target = scope.spawn(|| server_breaks(cluster, "node2", &handover, "| tee /run/half"));
         testkit::wait_until("node2 waits for the release", || {
@@ -272,10 +285,8 @@ fn coordinator_breaks(session: &Session) -> Vec<String> {
 
 #[test]
 fn switch_coordinator_parses_the_events_of_released_peers() {
-    for version in releases_since_0_2_1() {
-        for name in ["handover", "release"] {
-            assert_no_breaks(version, &coordinator_breaks(&half(version, name)));
-        }
+    for name in ["handover", "release"] {
+        assert_no_breaks(last_release(), &coordinator_breaks(&half(name)));
     }
 }
 
@@ -285,7 +296,7 @@ fn gate_detects_a_changed_peer_event() {
         (r#""event":"begin""#, r#""event":"renamed""#),
         (r#""in_gap""#, r#""renamed""#),
     ] {
-        let mut session = half("0.2.1", "release");
+        let mut session = half("release");
         session.output = session.output.replace(from, to);
         assert!(!coordinator_breaks(&session).is_empty(), "{from}");
     }
@@ -318,7 +329,7 @@ fn gate_detects_a_changed_peer_message() {
         ("backup-prune", r#""keep""#, r#""renamed""#, "[].keep"),
     ] {
         let (mut released, mut changed) = (BTreeSet::new(), BTreeSet::new());
-        for mut session in Session::all_in(&recording("0.2.1", step)) {
+        for mut session in Session::all_in(&recording(step)) {
             released.extend(describe(&session));
             let input = String::from_utf8(session.input).unwrap();
             session.input = input.replace(from, to).into();

@@ -1,21 +1,22 @@
-//! Compares the current programs and libraries with what earlier releases accepted, printed and stored.
+//! Compares the current programs and libraries with what the last release accepted and printed, and with what
+//! each release stored.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 mod administered;
 mod agent;
+mod backups;
 mod build;
 mod cluster;
 mod command_line;
-mod datagrams;
 mod enabled;
 mod ensemble;
 mod etcd;
-mod forwards;
 mod freeze;
 mod interface;
 mod logins;
 mod manifests;
 mod markers;
+mod moves;
 mod reopen;
 mod schema;
 mod services;

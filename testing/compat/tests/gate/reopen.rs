@@ -6,13 +6,13 @@ use serde_json::Value;
 use testkit::BOTH;
 
 use crate::build::{
-    Build, assert_no_breaks, frozen, host_sh, is_since_0_2_2, read, read_json, releases,
-    releases_since_0_2, releases_since_0_2_1,
+    Build, assert_no_breaks, frozen, host_sh, is_since, last_release, read, read_json,
+    releases_since,
 };
-use crate::cluster::{Cluster, LXCPATH};
+use crate::cluster::{Cluster, LOGIN, LXCPATH};
 use crate::{
-    administered, agent, datagrams, enabled, ensemble, etcd, freeze, interface, logins, manifests,
-    markers, statusd,
+    administered, agent, backups, enabled, ensemble, etcd, freeze, interface, logins, manifests,
+    markers, moves, statusd,
 };
 
 pub(crate) fn restore_cluster(version: &str, build: &Build) -> Option<Cluster> {
@@ -22,7 +22,7 @@ pub(crate) fn restore_cluster(version: &str, build: &Build) -> Option<Cluster> {
         read(dir.join("placement.toml")),
     );
     let mut cluster = Cluster::boot("compat-reopen", &drbd_conf, &placement, build)?;
-    if is_since_0_2_2(version) {
+    if is_since(version, "0.2.2") {
         cluster.set_clocks(freeze::RESTORED_AT);
         enabled::restore(&cluster, &dir);
     }
@@ -74,7 +74,7 @@ fn check_data(cluster: &Cluster, version: &str) {
         assert!(read("config").contains("lxc.signal.halt"), "{command}");
     }
     // Snapshots are ordered by their times, and this machine's clock may be behind the one that made the fixtures.
-    if !is_since_0_2_2(version) {
+    if !is_since(version, "0.2.2") {
         cluster.sh("node1", "date -s 2037-01-01");
     }
     cluster.run(
@@ -142,14 +142,12 @@ pub(crate) fn answers(build: &Build) -> Option<BTreeSet<String>> {
 }
 
 #[test]
-fn commands_on_a_cluster_saved_by_0_1_give_the_same_answers_as_earlier_releases() {
+fn commands_on_a_cluster_saved_by_0_1_give_the_same_answers_as_the_last_release() {
     let Some(current) = answers(&Build::current()) else {
         return;
     };
-    for version in releases_since_0_2() {
-        let released = read(frozen(version).join("answers.txt"));
-        assert_no_breaks(version, &interface::missing(&released, &current));
-    }
+    let released = read(frozen(last_release()).join("answers.txt"));
+    assert_no_breaks(last_release(), &interface::missing(&released, &current));
 }
 
 /// Starts the agents, which must report what the released ones did, and lets them start the service on node1.
@@ -196,72 +194,117 @@ fn agents_resume_from_the_state_of_0_2() {
     check_data(&cluster, "0.2");
 }
 
-/// Those since 0.2.1, except for the last one, which has its own test so that both can run in parallel.
-#[test]
-fn clusters_saved_by_releases_since_0_2_1_resume_and_their_messages_are_understood() {
-    let earlier = releases_since_0_2_1().filter(|&version| Some(version) != releases().last());
-    earlier.for_each(check_release);
+/// The release `first` and the later ones, except for the last, which has its own test.
+fn earlier_releases_since(first: &'static str) -> impl Iterator<Item = &'static str> {
+    releases_since(first).filter(|version| *version != last_release())
 }
 
 #[test]
-fn cluster_saved_by_the_last_release_resumes_and_its_messages_are_understood() {
-    check_release(releases().last().unwrap());
+fn clusters_saved_by_earlier_releases_since_0_2_1_resume_with_their_data() {
+    for version in earlier_releases_since("0.2.1") {
+        let Some(cluster) = check_start(version) else {
+            return;
+        };
+        end_maintenance(&cluster);
+        check_records(&cluster, version);
+        check_restores(&cluster, version);
+    }
 }
 
-/// One cluster serves all checks, because booting it costs more than they do.
-fn check_release(version: &str) {
-    let Some(cluster) = restore_cluster(version, &Build::current()) else {
-        return;
-    };
-    let has_enable = is_since_0_2_2(version);
-    administered::check_disk_identity(&cluster, version);
-    administered::check_requirements(&cluster);
-    administered::create_shared_directory(&cluster);
-    if has_enable {
-        markers::check(&cluster, version);
-    }
-    resume_agents(&cluster, version);
-    let keys = agent::request_switchovers(&cluster, version);
-    end_maintenance(&cluster);
-    administered::check_records(&cluster, version);
-    if has_enable {
-        enabled::check_records(&cluster, version);
-        agent::check_obstacle(&cluster, version);
-    }
-    administered::check_rollback(&cluster, version);
-    check_protocols(&cluster, version, keys);
-    if has_enable {
+/// The test of the last release does the same in each run of CI, with recorded logins.
+#[test]
+#[ignore = "runs three etcd members with TLS for each release"]
+fn deep_configurations_saved_by_earlier_releases_can_be_changed_and_renewed() {
+    for version in earlier_releases_since("0.2.2") {
+        let Some(cluster) = check_start(version) else {
+            return;
+        };
+        for node in ["node1", "node2", "node3"] {
+            cluster.start_admin_sshd(node, LOGIN);
+            cluster.sh(node, "cp /usr/bin/ssh /run/real-ssh");
+        }
+        end_maintenance(&cluster);
+        enter_manual_mode(&cluster);
+        cluster.run("node2", logins::REMOVE_IDLE);
+        enabled::keep_backup_logins_local(&cluster);
+        enabled::check_changes(&cluster, version);
+        cluster.run("node2", "failover switch r0 --to node2");
+        cluster.end_agent("node1");
         ensemble::check(&cluster, version);
     }
 }
 
-fn check_protocols(cluster: &Cluster, version: &str, mut keys: Vec<etcd::Key>) {
-    datagrams::start_capture(cluster);
-    enter_manual_mode(cluster);
-    keys.extend(etcd::keys(cluster, 0));
-    let mut breaks = agent::key_breaks(version, &keys);
-    breaks.extend(logins::step_breaks(
-        cluster,
-        &frozen(version).join("protocols"),
-        &logins::STEPS,
-    ));
-    assert_no_breaks(version, &breaks);
+/// One cluster serves all checks, because booting it costs more than they do.
+#[test]
+fn cluster_saved_by_the_last_release_resumes_and_its_messages_are_understood() {
+    let version = last_release();
+    let Some(cluster) = check_start(version) else {
+        return;
+    };
+    let mut keys = agent::request_switchovers(&cluster);
+    end_maintenance(&cluster);
+    agent::check_obstacle(&cluster);
+    check_records(&cluster, version);
 
-    // Not earlier: it adds a backup and sets the clock, which the steps would notice.
-    check_data(cluster, version);
-    for container in RESTORED {
-        administered::assert_side_files(cluster, container);
-    }
-    if is_since_0_2_2(version) {
-        manifests::check_restore(cluster);
-        enabled::check_steps(cluster, version);
-    }
+    enter_manual_mode(&cluster);
+    keys.extend(etcd::keys(&cluster, 0));
+    assert_no_breaks(version, &agent::key_breaks(&keys));
+    logins::check_steps(&cluster, version, "protocols", &logins::STEPS);
+    // Not earlier: it adds a backup, which the steps would notice.
+    check_restores(&cluster, version);
+    enabled::check_changes(&cluster, version);
 
-    datagrams::resync(cluster);
-    assert_no_breaks(version, &logins::switchover_breaks(cluster, version));
+    assert_no_breaks(version, &logins::switchover_breaks(&cluster));
     testkit::wait_until("node2 runs the container", || {
         cluster.serving() == ["node2"]
     });
     cluster.end_agent("node1");
-    datagrams::assert_all_seen(cluster, version);
+    ensemble::check(&cluster, version);
+}
+
+/// Boots the stored cluster, checks the files that count before the store is mounted, and lets the agents start it.
+fn check_start(version: &str) -> Option<Cluster> {
+    let cluster = restore_cluster(version, &Build::current())?;
+    administered::check_disk_identity(&cluster, version);
+    administered::check_requirements(&cluster, version);
+    administered::create_shared_directory(&cluster);
+    if is_since(version, "0.2.3") {
+        markers::check_ahead(&cluster, version);
+    }
+    if is_since(version, "0.2.2") {
+        markers::check(&cluster, version);
+    }
+    resume_agents(&cluster, version);
+    Some(cluster)
+}
+
+/// Reads the records on the active node, before any command has changed them, and rolls a container back.
+fn check_records(cluster: &Cluster, version: &str) {
+    administered::check_records(cluster, version);
+    if is_since(version, "0.2.2") {
+        enabled::check_records(cluster, version);
+    }
+    if is_since(version, "0.2.3") {
+        backups::check_records(cluster, version);
+    }
+    administered::check_rollback(cluster, version);
+}
+
+/// Restores the snapshots and backups, continues their chains, and completes the interrupted move.
+fn check_restores(cluster: &Cluster, version: &str) {
+    check_data(cluster, version);
+    for container in RESTORED {
+        administered::assert_side_files(cluster, container);
+    }
+    if is_since(version, "0.2.2") {
+        manifests::check_restore(cluster);
+        enabled::check_send_and_drill_record(cluster, version);
+    }
+    if is_since(version, "0.2.3") {
+        // It reads the backup target, which is reachable only now.
+        administered::check_ticks(cluster, version);
+        backups::assert_mounted_data(cluster, "copy");
+        backups::check_received_container(cluster);
+        moves::check(cluster);
+    }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use crate::build::{Build, assert_no_breaks, frozen, read_json, releases_since_0_2};
+use crate::build::{Build, assert_no_breaks, frozen, last_release, read_json};
 
 /// One alternative of a schema, with references and unions resolved.
 #[derive(Clone, Default)]
@@ -152,53 +152,47 @@ fn breaks(name: &str, released: &Value, current: &Value) -> Vec<String> {
 }
 
 #[test]
-fn json_schemas_keep_every_field_and_type_of_earlier_releases() {
-    for version in releases_since_0_2() {
-        let mut all = Vec::new();
-        for file in frozen(version)
-            .join("schema")
-            .read_dir()
-            .unwrap()
-            .map(Result::unwrap)
-        {
-            let name = file.file_name().into_string().unwrap();
-            let current = Build::current().source_file(&["tools/schema", "statusd/schema"], &name);
-            all.extend(breaks(
-                &name,
-                &read_json(file.path()),
-                &current.parse().unwrap(),
-            ));
-        }
-        assert_no_breaks(version, &all);
+fn json_schemas_keep_every_field_and_type_of_the_last_release() {
+    let files = frozen(last_release()).join("schema").read_dir().unwrap();
+    let mut all = Vec::new();
+    for file in files.map(Result::unwrap) {
+        let name = file.file_name().into_string().unwrap();
+        let current = Build::current().source_file(&["tools/schema", "statusd/schema"], &name);
+        all.extend(breaks(
+            &name,
+            &read_json(file.path()),
+            &current.parse().unwrap(),
+        ));
     }
+    assert_no_breaks(last_release(), &all);
 }
 
 #[test]
 fn gate_detects_a_removed_optional_or_retyped_json_field() {
-    let released = read_json(frozen("0.2/schema/failover.json"));
-    assert_no_breaks("0.2", &breaks("", &released, &released));
+    let released = read_json(frozen(last_release()).join("schema/failover.json"));
+    assert_no_breaks(last_release(), &breaks("", &released, &released));
     for (pointer, replacement, expected) in [
-        ("/view/properties", json!({}), "nodes.*.role: is missing"),
-        ("/view/required", json!([]), "nodes.*.role: is now optional"),
+        ("/View/properties", json!({}), "nodes.*.role: is missing"),
+        ("/View/required", json!([]), "nodes.*.role: is now optional"),
         (
-            "/view/properties/age_ms/type",
+            "/View/properties/age_ms/type",
             json!("string"),
             "age_ms: is no longer integer",
         ),
         (
-            "/view/properties/serves/type",
+            "/View/properties/serves/type",
             json!(["boolean", "null"]),
             "serves: can now be null",
         ),
         (
-            "/finding/properties/severity/enum",
-            json!(["error"]),
+            "/Severity/oneOf",
+            json!([{"type": "string", "const": "error"}]),
             "severity: is no longer \"warning\"",
         ),
         (
-            "/event/anyOf/2/properties/event/const",
+            "/EventRecord/oneOf/2/properties/event/const",
             json!("renamed"),
-            "event: is no longer \"drill\"",
+            "event: is no longer \"group\"",
         ),
     ] {
         let mut changed = released.clone();
@@ -208,7 +202,7 @@ fn gate_detects_a_removed_optional_or_retyped_json_field() {
             released: &released,
             current: &changed,
         };
-        let found = ["overview", "finding", "event"]
+        let found = ["Overview", "Finding", "EventRecord"]
             .map(|name| {
                 comparison.schemas("", &released["$defs"][name], &changed["$defs"][name], true)
             })

@@ -9,9 +9,7 @@ use ha_failover::watch::Snapshot;
 use ha_failover::{Maintenance, Placement};
 use serde_json::{Map, Value, json};
 
-use crate::build::{
-    assert_no_breaks, frozen, host_sh, read, read_json, releases, releases_since_0_2,
-};
+use crate::build::{assert_no_breaks, frozen, host_sh, read, read_json, releases, releases_since};
 
 /// The paths at which `opened` lacks a value of `stored`.
 pub(crate) fn lost(path: &str, stored: &Value, opened: &Value) -> Vec<String> {
@@ -118,7 +116,7 @@ fn released_state_files_are_read_without_losing_a_field() {
     for version in releases() {
         assert_no_breaks(version, &breaks(&frozen(version).join("stored")).unwrap());
     }
-    for version in releases_since_0_2() {
+    for version in releases_since("0.2") {
         let dir = frozen(version).join("stored/node2");
         let opened = json!(Maintenance::read(&dir).unwrap());
         assert_no_breaks(
@@ -135,7 +133,7 @@ fn released_state_files_are_read_without_losing_a_field() {
 /// Covers `facts` and `figures`, which the schemas leave open.
 #[test]
 fn released_watch_recording_is_read_without_losing_a_field() {
-    for version in releases_since_0_2() {
+    for version in releases_since("0.2") {
         let stored = read_json(frozen(version).join("stored/watch.json"));
         assert!(stored["stores"][0]["facts"].is_object());
         let opened: Snapshot = serde_json::from_value(stored.clone()).unwrap();

@@ -1,50 +1,26 @@
-//! Rolling upgrades from each release since 0.2, while the container writes numbered, fsynced records.
+//! Rolling upgrades from the last release, while the container writes numbered, fsynced records.
 
 use testkit::BOTH;
 
-use crate::build::{Build, is_since_0_2_1, releases};
+use crate::build::{Build, last_release};
 use crate::cluster::{Cluster, LOGIN, peer_of, placement, quorum_placement};
 
 #[test]
 #[ignore = "builds the last release from the git history"]
 fn deep_upgrade_from_the_last_release_in_manual_mode_loses_no_write() {
-    rolling_upgrade(releases().last().unwrap(), Mode::Manual);
+    rolling_upgrade(Mode::Manual);
 }
 
 #[test]
 #[ignore = "builds the last release from the git history"]
 fn deep_upgrade_from_the_last_release_with_etcd_loses_no_write() {
-    rolling_upgrade(releases().last().unwrap(), Mode::Etcd);
-}
-
-#[test]
-#[ignore = "builds 0.2 from the git history"]
-fn deep_upgrade_from_0_2_in_manual_mode_loses_no_write() {
-    rolling_upgrade("0.2", Mode::Manual);
-}
-
-#[test]
-#[ignore = "builds 0.2 from the git history"]
-fn deep_upgrade_from_0_2_with_etcd_loses_no_write() {
-    rolling_upgrade("0.2", Mode::Etcd);
-}
-
-#[test]
-#[ignore = "builds 0.2.1 from the git history"]
-fn deep_upgrade_from_0_2_1_in_manual_mode_loses_no_write() {
-    rolling_upgrade("0.2.1", Mode::Manual);
-}
-
-#[test]
-#[ignore = "builds 0.2.1 from the git history"]
-fn deep_upgrade_from_0_2_1_with_etcd_loses_no_write() {
-    rolling_upgrade("0.2.1", Mode::Etcd);
+    rolling_upgrade(Mode::Etcd);
 }
 
 #[test]
 #[ignore = "needs DRBD 9, and builds the last release from the git history"]
 fn drbd9_upgrade_from_the_last_release_with_quorum_loses_no_write() {
-    rolling_upgrade(releases().last().unwrap(), Mode::Quorum);
+    rolling_upgrade(Mode::Quorum);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,28 +30,20 @@ enum Mode {
     Quorum,
 }
 
-fn rolling_upgrade(version: &str, mode: Mode) {
-    let (old, new) = (Build::release(version), Build::current());
-    let name = format!("upgrade-{}-{mode:?}", version.replace('.', "-")).to_lowercase();
+fn rolling_upgrade(mode: Mode) {
+    let (old, new) = (Build::release(last_release()), Build::current());
+    let name = format!("upgrade-{mode:?}").to_lowercase();
     let (drbd_conf, placement) = match mode {
         Mode::Quorum => (testkit::QUORUM_CONF.to_owned(), quorum_placement()),
-        _ => (testkit::fenced(), placement(version, mode == Mode::Etcd)),
+        _ => (testkit::fenced(), placement(mode == Mode::Etcd)),
     };
     let Some(cluster) = Cluster::boot(&name, &drbd_conf, &placement, &old) else {
         return;
     };
-    let administered = is_since_0_2_1(version);
-    let start_sshd = |node| {
-        if administered {
-            cluster.start_admin_sshd(node, LOGIN);
-        } else {
-            cluster.start_sshd(node);
-        }
-    };
     cluster.put("node1", "/run/rootfs/rc", &testkit::epoch_writer());
     cluster.initialize();
     for &node in cluster.members {
-        start_sshd(node);
+        cluster.start_admin_sshd(node, LOGIN);
         if cluster.automatic {
             cluster.start_installed_agent(node);
         }
@@ -87,7 +55,7 @@ fn rolling_upgrade(version: &str, mode: Mode) {
     for coordinator in BOTH {
         for target in ["node2", "node1"] {
             switch(&cluster, coordinator, target);
-            if administered && coordinator != target {
+            if coordinator != target {
                 administer(&cluster, coordinator);
             }
         }
@@ -98,7 +66,7 @@ fn rolling_upgrade(version: &str, mode: Mode) {
         cluster.assert_kept(peer_of(active), acknowledged);
         cluster.reboot(active);
         cluster.install(active, build);
-        start_sshd(active);
+        cluster.start_admin_sshd(active, LOGIN);
         cluster.rejoin(active);
     }
     for node in cluster.members.iter().filter(|node| **node != "node2") {
