@@ -25,7 +25,7 @@ const QUORUM: &str = "automatic-failover/quorum.md";
 /// Each limit with its page, the beginning of its row there, and the most histories in 10 000 that may meet it.
 #[rustfmt::skip]
 pub(super) const ALL: [(Limit, &str, &str, u64); 10] = [
-    (Limit::UnrecordedSetting,   LIMITS, "**Switching DRBD's protection off under a running agent**", 20),
+    (Limit::UnrecordedSetting,   LIMITS, "**Switching DRBD's protection off by hand**", 20),
     (Limit::UnguardedNode,       LIMITS, "**A dead or frozen agent cannot stop its isolated node**", 15),
     (Limit::UndetectedIsolation, QUORUM, "an isolated node runs until it detects the loss", 130),
     (Limit::OutdatedReplica,     LIMITS, "**A replica that is recorded as outdated needs its peers**", 110),

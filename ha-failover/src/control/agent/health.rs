@@ -80,7 +80,7 @@ pub struct Health {
 pub fn blocked_heartbeat(peer: &str, node: &str) -> String {
     format!(
         "no heartbeat of {peer} reaches {node}, which delays a failover; open the UDP port of `heartbeat` between \
-         their replication addresses"
+         their replication addresses, and give drbd.conf a `shared-secret`"
     )
 }
 
