@@ -220,7 +220,11 @@ impl Supervisor {
                         .for_each(|store| store.service.schedule.wake());
                 }
             }
-            Job::Power { node, action, .. } => {
+            Job::Power {
+                store,
+                node,
+                action,
+            } => {
                 let node_is_connected = cx.node.connected_peers.contains(&node);
                 let waiting_stores = cx.node.fencing.power_job_ended(
                     cx.now,
@@ -230,8 +234,13 @@ impl Supervisor {
                     &result,
                 );
                 let is_confirmed_off = matches!(result, Ok(Output::Fenced(_)));
+                // A node that was told to stay off must be switched on again, even if the result is
+                // no evidence for any store.
+                if is_confirmed_off && waiting_stores.is_empty() {
+                    self.with_store(&store, |store| store.peer_fenced(&node, None));
+                }
                 for (name, revision) in waiting_stores.into_iter().filter(|_| is_confirmed_off) {
-                    self.with_store(&name, |store| store.peer_fenced(&node, revision));
+                    self.with_store(&name, |store| store.peer_fenced(&node, Some(revision)));
                 }
                 if action == PowerAction::On && result.is_ok() {
                     for store in self.stores.values_mut() {

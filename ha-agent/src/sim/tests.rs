@@ -113,6 +113,16 @@ fn random_histories_of_faults_cause_no_lost_write_split_brain_or_other_violation
     }
 }
 
+/// The periodic test of the fence device finds the node off before DRBD has noticed its loss.
+#[test]
+fn a_node_that_is_confirmed_off_by_a_distrusted_device_is_switched_on_again() {
+    let mut scenario = Scenario::new(55593);
+    scenario.faults.truncate(1);
+    let world = play(&scenario, true);
+    assert_eq!(violation(&world), None, "{:?}", world.trace);
+    assert_eq!(world.counts.power_ons, 1);
+}
+
 #[test]
 fn each_limit_of_the_simulation_has_a_row_in_the_manual() {
     for (limit, page, row, _) in limits::ALL {

@@ -108,7 +108,8 @@ pub(super) trait Engine {
     }
 
     /// Reports that `peer` was confirmed off after the store had read its record at `revision`.
-    fn peer_fenced(&mut self, _service: &mut Service, _peer: &str, _revision: Revision) {}
+    /// Without a revision, the confirmation is no evidence.
+    fn peer_fenced(&mut self, _service: &mut Service, _peer: &str, _revision: Option<Revision>) {}
 
     /// Whether an agent with the same placement runs on `peer`; `None` if this engine cannot tell.
     fn peer_agent_runs(&self, _service: &Service, _cx: &Context<'_>, _peer: &str) -> Option<bool> {

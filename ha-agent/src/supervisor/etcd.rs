@@ -487,12 +487,9 @@ impl Engine for EtcdEngine {
         }
     }
 
-    fn peer_fenced(&mut self, service: &mut Service, peer: &str, revision: Revision) {
-        if let Some(node) = self
-            .setup
-            .members
-            .node(peer)
-            .filter(|_| !service.is_primary)
+    fn peer_fenced(&mut self, service: &mut Service, peer: &str, revision: Option<Revision>) {
+        if let Some((node, revision)) = self.setup.members.node(peer).zip(revision)
+            && !service.is_primary
         {
             self.record_off_evidence(node, revision, OffEvidence::Fenced);
         }

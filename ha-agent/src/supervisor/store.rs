@@ -426,7 +426,7 @@ impl Store {
         self.engine.handle_etcd_event(&mut self.service, cx, event);
     }
 
-    pub(super) fn peer_fenced(&mut self, peer: &str, revision: Revision) {
+    pub(super) fn peer_fenced(&mut self, peer: &str, revision: Option<Revision>) {
         self.engine.peer_fenced(&mut self.service, peer, revision);
         self.service.schedule.invalidate_readings();
     }
