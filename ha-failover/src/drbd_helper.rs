@@ -142,6 +142,20 @@ impl Call<'_> {
         if let Some(look) = look.as_ref().filter(|_| event != "fence-peer") {
             look.wait();
         }
+        // DRBD 8.4 names a minor instead of the resource.
+        let drbd9_node = || {
+            let name = Some(&*resource).filter(|it| !it.starts_with("minor-"))?;
+            helper.last_good_cluster(Some(name)).ok()?.node(name).ok()
+        };
+        if event == "before-resync-source"
+            && let Some(node) = drbd9_node()
+            && let Err(e) = node.suspect_standby_as_source()
+        {
+            log(&format!(
+                "{event} {object}: cannot record that this replica may be damaged: {e}"
+            ));
+            return exit::ERROR;
+        }
         let veto = is_file_name(self.resource)
             .then(|| guards::on_event(&event, &resource, self.peer, log))
             .flatten();
@@ -193,11 +207,8 @@ impl Call<'_> {
             });
         let handled = helper.run_conf_handler(&event, &object, self.peer, status, log);
         let status = handled.inspect_err(|why| log(why)).unwrap_or(status);
-        // DRBD 8.4, which names a minor, has no third replica.
         if event == "before-resync-target"
-            && !resource.starts_with("minor-")
-            && let Ok(cluster) = helper.last_good_cluster(Some(&resource))
-            && let Ok(node) = cluster.node(&resource)
+            && let Some(node) = drbd9_node()
             && let Err(e) = node.record_generations_before_resync()
         {
             log(&format!("{event} {object}: {}", e.chain()));

@@ -146,9 +146,15 @@ impl Facts {
         let is_stranded = |drbd: &Drbd| drbd.role != Role::Primary && drbd.given_up();
         let first = match &self.drbd {
             Some(drbd) if is_stranded(drbd) => {
+                let is_standby = self.ledger.owner.as_ref().is_some_and(|it| it != node);
+                let activate = if is_standby {
+                    Run::Takeover
+                } else {
+                    Run::Start
+                };
                 advice!(
                     "unless a peer is active, run {} on {node} (with automatic failover, disarm it first). Then ",
-                    Run::Start.of(name).on(node)
+                    activate.of(name).on(node)
                 )
             }
             _ => Advice::default(),

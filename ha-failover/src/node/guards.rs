@@ -87,7 +87,7 @@ impl Node {
         self.guard_files_of(self.running_minors().as_ref())
     }
 
-    fn guard_files_of(&self, running_minors: Option<&BTreeSet<u32>>) -> GuardFiles {
+    pub(super) fn guard_files_of(&self, running_minors: Option<&BTreeSet<u32>>) -> GuardFiles {
         GuardFiles {
             state_dir: self.state.path().to_owned(),
             drbd_names: self.names_for_helper(running_minors),

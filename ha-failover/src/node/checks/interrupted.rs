@@ -4,11 +4,14 @@
 //! is scrubbed. That takes seconds. A verdict that waited for a scrub of the mounted store would
 //! leave the cluster without a standby for hours, although the replica is almost always intact.
 
+use std::io;
 use std::path::Path;
 
 use btrfs_ops::{BlockUse, Bytes, DeviceMap};
+use node_ops::files;
 
-use super::kernel_log::BLOCK;
+use super::kernel_log::{BLOCK, difference_before_peer_loss};
+use crate::base::runtime;
 use crate::node::Node;
 use crate::node::step::{Performed, error};
 use crate::state::checks::Affected;
@@ -39,6 +42,35 @@ impl Node {
             }
             None => Ok(()),
         }
+    }
+
+    /// Records a verdict on a standby that has lost the active node while a verify's differences were unresolved.
+    ///
+    /// When a crashed Primary returns, DRBD 9 resyncs it from the surviving standby, although that
+    /// has never mounted the store and so has not read the verify's record. DRBD calls no handler
+    /// for an aborted verify, so only the kernel log tells of it. Does not call into DRBD.
+    pub(crate) fn suspect_standby_as_source(&self) -> io::Result<()> {
+        let (name, owner) = (
+            &self.resource.name,
+            self.ledger().ok().and_then(|it| it.owner),
+        );
+        if owner.as_ref() == Some(&self.name) {
+            return Ok(());
+        }
+        let Some(sequence) = difference_before_peer_loss(name) else {
+            return Ok(());
+        };
+        // The message stays in the log, and must not bring back a verdict that an operator has lifted.
+        let dir = runtime::resolve("checks").join(name);
+        let marker = dir.join(format!("suspected-{sequence}"));
+        if marker.exists() {
+            return Ok(());
+        }
+        self.guard_files_of(None)
+            .record_damage_from_abandoned_verify()?;
+        files::make_dirs(&dir, files::PRIVATE_DIR)
+            .and_then(|()| files::replace(&marker, b""))
+            .map_err(io::Error::other)
     }
 }
 

@@ -73,6 +73,42 @@ impl KernelLog {
     }
 }
 
+/// The sequence number of the last difference that a verify of DRBD 9 has reported for `resource`, if a connection has
+/// failed since and no resync has begun.
+pub(super) fn difference_before_peer_loss(resource: &str) -> Option<u64> {
+    let mut file = File::options()
+        .read(true)
+        .custom_flags(libc::O_NONBLOCK)
+        .open("/dev/kmsg")
+        .ok()?;
+    let (mut difference, mut before_loss) = (None, None);
+    let mut buffer = [0; 8192];
+    loop {
+        let message = match file.read(&mut buffer) {
+            Ok(length @ 1..) => String::from_utf8_lossy(&buffer[..length]),
+            // Messages were overwritten.
+            Err(e) if e.kind() == ErrorKind::BrokenPipe => continue,
+            _ => return before_loss,
+        };
+        let Some((header, text)) = message.split_once(";drbd ") else {
+            continue;
+        };
+        let has_entered = |state| text.contains(&format!("conn( Connected -> {state} )"));
+        if text.split([' ', '/']).next() != Some(resource) {
+            continue;
+        } else if out_of_sync(text).is_some() {
+            difference = header.split(',').nth(1).and_then(|it| it.parse().ok());
+        } else if text.contains("Began resync") {
+            (difference, before_loss) = (None, None);
+        } else if ["NetworkFailure", "BrokenPipe", "Timeout"]
+            .into_iter()
+            .any(has_entered)
+        {
+            before_loss = difference;
+        }
+    }
+}
+
 /// The device offsets in a message of an online verify.
 pub(super) fn out_of_sync(message: &str) -> Option<Range<u64>> {
     let bytes = |label| number_after(message, label)?.checked_mul(512);
