@@ -127,7 +127,9 @@ pub(crate) fn run_exchange(
         && let Ok(Some(drbd)) = node.snapshot()
     {
         node.record_disks(&drbd);
-        if drbd.freezes() && drbd.has_all_writes() {
+        // An exchange also ends when another replaces it, which confirms nothing.
+        let is_unconfirmed = exchange.has_unconfirmed_resync();
+        if drbd.freezes() && drbd.has_all_writes() && !is_unconfirmed {
             node.forget_generations_before_resync();
         }
     }

@@ -158,6 +158,11 @@ impl Exchange {
         Marker::list(&runtime::resolve(UNCONFIRMED_RESYNC_DIR), &self.objects)
     }
 
+    pub(super) fn has_unconfirmed_resync(&self) -> bool {
+        let markers = self.markers();
+        markers.iter().any(|it| it.kind == MarkerKind::Target)
+    }
+
     /// Records the generation that a lost peer has, while I/O is still suspended.
     fn look_after_loss(&self, before: &Evidence<'_>) {
         let mut requests = self.markers();
