@@ -12,6 +12,7 @@ use crate::cluster::{Cluster, LXCPATH};
 use crate::freeze::download;
 use crate::logins::{self, Step, admin_call, on_standby};
 use crate::services::{self, FENCE_AGENT, NOTIFICATIONS, RECEIVER, SECRET};
+use crate::session::LOCAL_BACKUP_LOGIN;
 use crate::stored::lost;
 
 /// The directory of `enable backups`. node1 is its host.
@@ -19,13 +20,6 @@ pub(crate) const TARGET: &str = "/run/target";
 const JOBS: &str = "store/.ha-failover/backups";
 const CONFIG: &str = "/var/lib/ha-failover/.config";
 const BACKUP_KEY: &str = "/etc/ha-failover/backup/id_ed25519";
-
-/// Runs the logins to the backup host on the node itself. Other logins need a copy of the real client.
-const LOCAL_SSH: &str = r#"#!/bin/sh
-case "$*" in *HostKeyAlias=ha-failover-backup*) for last; do :; done; exec sh -c "$last" ;; esac
-[ ! -e /run/real-ssh ] || exec /run/real-ssh "$@"
-exit 255
-"#;
 
 const ENABLE_FENCING: &str = "failover --json enable fencing --agent /run/fence-agent --username admin \
                               --password-file /run/secret --parameter 'plug={node}'";
@@ -155,9 +149,12 @@ pub(crate) fn check_records(cluster: &Cluster, version: &str) {
     assert_eq!(of("gone")["removed"], true, "{status:#}");
 }
 
+/// Runs the logins to the backup host on the node itself. Other logins need a copy of the real client.
 pub(crate) fn keep_backup_logins_local(cluster: &Cluster) {
+    let others = r#"[ -e /run/real-ssh ] || exit 255; exec /run/real-ssh "$@""#;
+    let script = format!("#!/bin/sh\n{LOCAL_BACKUP_LOGIN}\n{others}\n");
     for node in BOTH {
-        cluster.put(node, "/usr/bin/ssh", LOCAL_SSH);
+        cluster.put(node, "/usr/bin/ssh", &script);
     }
 }
 

@@ -215,12 +215,16 @@ fn describe(path: &str, value: &Value, lines: &mut BTreeSet<String>) {
     }
 }
 
+/// A line for a script in the place of `ssh`, which runs a login to the backup host on the node itself. The client marks
+/// the replies of that shell with a random token, so a recording cannot answer it.
+pub(crate) const LOCAL_BACKUP_LOGIN: &str = r#"case "$*" in *HostKeyAlias=ha-failover-backup*) for last; do :; done; exec sh -c "$last" ;; esac"#;
+
 /// A script that takes the place of `ssh`, and replies as the server of these sessions did.
 ///
 /// It fails on any other command line or kind of request. It keeps its files in `dir`, and the requests in `dir/requests`.
 /// It greets with the time `now`.
 pub(crate) fn stand_in(sessions: &[Session], dir: &str, now: i64) -> String {
-    let mut script = format!("#!/bin/sh\ncd {dir}\n");
+    let mut script = format!("#!/bin/sh\n{LOCAL_BACKUP_LOGIN}\ncd {dir}\n");
     for (n, session) in sessions.iter().enumerate() {
         let body = if matches!(session.protocol(), Protocol::CommandLine | Protocol::Serve) {
             // A repeated command line gives its outputs in their order, and then the last one again.
