@@ -82,18 +82,21 @@ impl World {
         replica.unconfirmed.take_if(|_| primary);
     }
 
-    /// The Primary answers, or any peer if there is none and all are connected.
+    /// The Primary answers, or any replica if there is none and all replicas are connected.
     pub(super) fn confirm_resync(&mut self, at: At, id: u64) {
         if self[at].unconfirmed != Some(id) {
             return;
         }
         let has_no_primary = self.live_peers(at).all(|peer| !self[peer].drbd.primary);
+        let is_replica = |peer: &At| peer.node < self.cluster.replicas();
+        let sees_all =
+            self.live_peers(at).filter(is_replica).count() + 1 == self.cluster.replicas();
         let confirms = |peer: At| {
-            let counts = self[peer].drbd.primary || (has_no_primary && self.sees_all(at));
+            let counts = self[peer].drbd.primary || (has_no_primary && sees_all);
             let seen = self[peer].drbd.peers[at.node];
             counts && seen.is_live() && seen.disk == UP_TO_DATE
         };
-        if self.live_peers(at).any(confirms) {
+        if self.live_peers(at).filter(is_replica).any(confirms) {
             self[at].unconfirmed = None;
         } else {
             self.after(SECOND, Event::AskConfirmation(at, id));

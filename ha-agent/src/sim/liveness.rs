@@ -95,6 +95,7 @@ impl World {
             let standby = at.on(usize::from(at.node == 0));
             let is_ready = self.agent_works(standby.node)
                 && self[standby].files.flaps == FlapCounts::default()
+                && self[standby].unconfirmed.is_none()
                 && self.is_redundant(at.store);
             let is_due = is_promised && self.serves(at) && is_ready;
             self.stores[at.store].promotion_due = is_due.then_some((self.now, standby.node));
