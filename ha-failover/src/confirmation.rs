@@ -27,10 +27,11 @@ use crate::control::peer::protocol::{PeerRequest, PeerState};
 use crate::control::peer::{Session, Ssh};
 use crate::model::facts::Drbd;
 use crate::node::Node;
-use crate::node::confirmation::{ASK_FOR, Testimony, is_promoting, is_running, run_exchange};
+use crate::node::confirmation::{ASK_FOR, Testimony, run_exchange};
 use crate::node::nudge::any_pause_noted;
 use crate::placement::Resource;
 use crate::state::resync_markers::{Marker, MarkerKind, UNCONFIRMED_RESYNC_DIR};
+use crate::state::running::PidFile;
 
 /// How long a command waits to tell the peers that this node has left.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,7 +48,9 @@ impl Look {
         let kind = match event {
             "before-resync-target" => MarkerKind::LookBeforeResync,
             // A promotion has looked itself, and must not be delayed.
-            "fence-peer" if !is_promoting(object) => MarkerKind::LookAfterLoss,
+            "fence-peer" if !PidFile::of_promotion(object).is_running() => {
+                MarkerKind::LookAfterLoss
+            }
             _ => return Ok(None),
         };
         let dir = runtime::resolve(UNCONFIRMED_RESYNC_DIR);
@@ -89,7 +92,9 @@ pub(crate) fn on_event(event: &str, object: &str, peer: Option<IpAddr>) -> io::R
         }
         "after-resync-target" => Ok(true),
         // DRBD 9 also calls this after a connect that needed no resync.
-        "unfence-peer" => Ok(!object.starts_with("minor-") && !is_running(object)),
+        "unfence-peer" => {
+            Ok(!object.starts_with("minor-") && !PidFile::of_exchange(object).is_running())
+        }
         _ => Ok(false),
     }
 }

@@ -14,5 +14,6 @@ pub(crate) mod lock;
 pub(crate) mod maintenance;
 pub mod marker;
 pub(crate) mod resync_markers;
+pub(crate) mod running;
 pub(crate) mod store_reserve;
 pub mod verify;

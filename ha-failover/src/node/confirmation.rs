@@ -7,7 +7,7 @@ mod testimony;
 mod wire;
 mod withdrawal;
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -18,7 +18,6 @@ use std::time::{Duration, Instant};
 use drbd_nl::Connection;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
-use node_ops::files;
 
 use super::Node;
 use super::drbd::at_the_end;
@@ -32,8 +31,8 @@ use crate::node::cib;
 use crate::placement::Resource;
 use crate::state::confirmed_policy;
 use crate::state::resync_markers::{self as markers, Marker, MarkerKind, UNCONFIRMED_RESYNC_DIR};
-pub(crate) use exchange::is_running;
-use exchange::{Exchange, Progress, running_file};
+use crate::state::running::PidFile;
+use exchange::{Exchange, Progress};
 pub(crate) use testimony::Testimony;
 use testimony::{Evidence, confirms_resyncs, node_id};
 
@@ -41,9 +40,6 @@ use testimony::{Evidence, confirms_resyncs, node_id};
 pub const CONFIRM: &str = "--confirm-resync";
 /// Set for the detached helper, so that its options are not mistaken for a user's of the same name.
 pub(crate) const DETACHED: &str = "FAILOVER_HELPER_DETACHED";
-
-/// Has a file for each resource that a command is promoting.
-const PROMOTING_DIR: &str = runtime_path!("promoting");
 
 /// How long `status` and most commands wait for a confirmation that is under way.
 const GRACE: Duration = Duration::from_secs(5);
@@ -76,11 +72,6 @@ pub(crate) fn spawn_detached(helper: &Path, option: &str, object: &str) -> io::R
     // A long-running caller would otherwise collect zombies.
     let _ = std::thread::Builder::new().spawn(move || child.wait());
     Ok(())
-}
-
-/// Whether a command is promoting `resource`, so that DRBD's `fence-peer` call is part of a failover.
-pub(crate) fn is_promoting(resource: &str) -> bool {
-    runtime::resolve(PROMOTING_DIR).join(resource).exists()
 }
 
 /// Runs the exchange for `object` to its end. `open` returns the node for a resource name.
@@ -183,17 +174,9 @@ impl Node {
     /// Waits while a question `is_open` and its exchange is young, for a status that has `begun`
     /// at that time. Starts an exchange if none runs, as after an upgrade.
     fn await_exchange(&self, begun: Instant, is_open: impl Fn() -> bool) {
-        let name = &self.resource.name;
-        let age = || {
-            fs::metadata(running_file(name))
-                .ok()?
-                .modified()
-                .ok()?
-                .elapsed()
-                .ok()
-        };
-        let is_young = || !is_running(name) || age().is_none_or(|age| age < GRACE);
-        if !is_running(name) && !self.start_exchange() {
+        let exchange = PidFile::of_exchange(&self.resource.name);
+        let is_young = || !exchange.is_running() || exchange.age().is_none_or(|age| age < GRACE);
+        if !exchange.is_running() && !self.start_exchange() {
             return;
         }
         while is_open() && begun.elapsed() < GRACE && is_young() {
@@ -271,12 +254,11 @@ impl Node {
 
     /// Runs a promotion, during which DRBD's `fence-peer` handler starts no exchange.
     pub(super) fn promoting(&self, promote: impl FnOnce() -> Performed) -> Performed {
-        let dir = runtime::resolve(PROMOTING_DIR);
-        let file = dir.join(&self.resource.name);
+        let file = PidFile::of_promotion(&self.resource.name);
         // Without the file, the handler only takes longer.
-        let _ = files::make_dirs(&dir, files::PRIVATE_DIR).and_then(|()| files::create_new(&file));
+        let _ = self.tidy(|| file.claim())?;
         let promoted = promote();
-        let _ = fs::remove_file(file);
+        file.remove();
         promoted
     }
 
@@ -345,8 +327,7 @@ impl Node {
     pub(super) fn forget_confirmations(&self) {
         self.forget_unconfirmed();
         confirmed_policy::forget(&self.resource.name);
-        // No exchange may be running.
-        let _ = fs::remove_file(running_file(&self.resource.name));
+        PidFile::of_exchange(&self.resource.name).remove();
     }
 
     /// What this node confirms to `peer`.

@@ -54,7 +54,7 @@ impl Node {
     /// Drops that record, because the source has confirmed the end of the resync.
     pub(in crate::node) fn forget_generations_before_resync(&self) {
         // It may not exist.
-        let _ = fs::remove_file(self.state.path().join(BEFORE_RESYNC_FILE));
+        let _ = self.tidy(|| fs::remove_file(self.state.path().join(BEFORE_RESYNC_FILE)));
     }
 
     /// Gives data that is declared current a generation of its own, which descends from the one before its last resync,

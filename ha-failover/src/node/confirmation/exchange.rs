@@ -5,21 +5,15 @@
 //! when neither this node nor a peer has a question.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::process;
 use std::time::{Duration, Instant};
 
-use bounded_read::Limit;
 use drbd_nl::{Connection, ConnectionState, InvalidateOptions, Operation};
-use node_ops::files;
 
 use super::testimony::{
     Evidence, Testimony, confirms_resyncs, is_diskless, is_up_to_date, node_id, resync_is_over,
 };
 use super::wire::{Message, Wire, ends};
 use crate::base::error::{Error, ErrorKind, Result};
-use crate::base::files::make_dirs;
 use crate::base::runtime;
 use crate::model::facts::Role;
 use crate::node::drbd::role;
@@ -29,9 +23,7 @@ use crate::state::confirmed_policy;
 use crate::state::generations::Generations;
 use crate::state::guards::{GuardEvent, GuardFiles};
 use crate::state::resync_markers::{Marker, MarkerKind, UNCONFIRMED_RESYNC_DIR, drbd_object_names};
-
-/// Has a file for each resource with a running exchange, which holds that exchange's process ID.
-const RUNNING_DIR: &str = runtime_path!("exchanges");
+use crate::state::running::PidFile;
 
 /// The shortest and the longest time between two questions.
 const PAUSE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
@@ -48,20 +40,6 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(2);
 fn backoff(took: Duration, resources: usize) -> Duration {
     let limit = Duration::from_millis(500 * resources.min(20) as u64);
     (took * 20).min(limit)
-}
-
-/// The file that exists while an exchange about `resource` runs.
-pub(super) fn running_file(resource: &str) -> PathBuf {
-    runtime::resolve(RUNNING_DIR).join(resource)
-}
-
-fn running_process(resource: &str) -> Option<u32> {
-    let text = bounded_read::read_to_string(running_file(resource), Limit::STATE);
-    text.ok()?.parse().ok()
-}
-
-pub(crate) fn is_running(resource: &str) -> bool {
-    running_process(resource).is_some_and(|pid| Path::new(&format!("/proc/{pid}")).exists())
 }
 
 pub(super) enum Progress {
@@ -123,9 +101,7 @@ impl Exchange {
             return Ok(None);
         };
         let nonce = nonce().map_err(|e| Error::io(ErrorKind::Observe, "no nonce", e))?;
-        make_dirs(&runtime::resolve(RUNNING_DIR))?;
-        files::replace(&running_file(&name), process::id().to_string().as_bytes())
-            .map_err(|e| Error::host(ErrorKind::State, e))?;
+        PidFile::of_exchange(&name).claim()?;
         let now = Instant::now();
         let exchange = Exchange {
             generations: Generations::find(&name),
@@ -151,7 +127,7 @@ impl Exchange {
     }
 
     fn is_replaced(&self) -> bool {
-        running_process(&self.resource) != Some(process::id())
+        !PidFile::of_exchange(&self.resource).is_own()
     }
 
     fn markers(&self) -> Vec<Marker> {
@@ -439,8 +415,7 @@ impl Exchange {
 
     fn finish(&self) -> Progress {
         if !self.is_replaced() {
-            // A file that stays names a process that has ended.
-            let _ = fs::remove_file(running_file(&self.resource));
+            PidFile::of_exchange(&self.resource).remove();
         }
         Progress::Done
     }
