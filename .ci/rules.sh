@@ -35,11 +35,12 @@ rules() {
         inside && /unsafe *([{]|impl)/ { found() }
         $0 == end { inside = 0 }' '*.rs' || failed=1
     # A step that has timed out must start no further change, so all changes pass through one function.
+    # The detached helper's exchange runs no step.
     forbid 'a step changes something without Node::change' '
         FNR == 1 { p1 = p2 = p3 = "" }
         !tests && /(mounts::(mount_btrfs|(try_)?unmount|mkfs_btrfs(_with)?)|modules::(load|set_parameter)|partitions::(create_single|grow)|drbd_md::(create|wipe|apply_activity_log|move_after_grow)|arp::announce|btrfs_ops::(delete_path|delete_nested_path|resize)|files::(make_dir|open)|fs::remove_file)\(|\.(snapshot_path|snapshot_nested|commit|shutdown|write_ledger|secondary)\(|container\.(start|stop)\(|drbd\.run\(|record\.write\(/ &&
             ($0 p1 p2 p3) !~ /(change|tidy)\(/ { found() }
-        { p3 = p2; p2 = p1; p1 = $0 }' 'ha-failover/src/node/*.rs' ':!ha-failover/src/node/armed.rs' || failed=1
+        { p3 = p2; p2 = p1; p1 = $0 }' 'ha-failover/src/node/*.rs' ':!ha-failover/src/node/'{armed,confirmation/exchange}.rs || failed=1
     # These crates write users' data: with private modes, exclusively, and never through a symbolic link.
     forbid 'a file or directory is created without node_ops::files' \
         '!tests && /File::create|(^|[^_])fs::(write|copy|create_dir)|DirBuilder|\.create(_new)?\(true\)/ { found() }' \
@@ -47,10 +48,11 @@ rules() {
     forbid 'a file is created or overwritten through a symbolic link' \
         '!tests && /File::create\(|fs::write\(|\.create\(true\)/ { found() }' 'btrfs-ops/src/*.rs' 'lxc-rs/src/*.rs' || failed=1
     # These read and write what a container or an archive controls. Only `Dir::open` and `Subvolume::open` take a path.
+    # outside.rs only looks at the node's own paths.
     forbid 'files of a container are reached by a path; use confined-fs' \
         '!tests && /(^|[^_a-z])fs::[a-z]|File::(open|options|create)|OpenOptions|files::(replace|open|create|Replacement)|_path\(.*Options|l?chown\(|\.(exists|canonicalize|symlink_metadata|read_dir|read_link)\(\)/ &&
             !/^use / { found() }' \
-        'ha-container/src/*.rs' ':!ha-container/src/usage.rs' ':!ha-container/src/archive/input.rs' lxc-rs/src/{shift,tree}.rs \
+        'ha-container/src/*.rs' ':!ha-container/src/'{usage,outside,archive/input}.rs lxc-rs/src/{shift,tree}.rs \
         btrfs-ops/src/nested.rs 'ha-failover/src/node/snapshots/*.rs' ha-failover/src/node/containers/{create,delete}.rs \
         ha-admin/src/server/container{,/guest}.rs 'ha-backup/src/restore*.rs' ha-backup/src/{collect,parts,staging}.rs || failed=1
     return $failed
