@@ -491,10 +491,14 @@ fn forget_deletes_the_record_and_returns_the_nodes_with_current_data() {
     // And it can be made anew.
     etcd.acquire(&first()).unwrap();
     assert_eq!(etcd.forget().unwrap(), Some(members().all()));
-    // The name of a node has changed since: nothing is known, and the record goes all the same.
+    // The name of a node has changed since, so only the store's identity shows whose record it is.
+    let of_store = || options(&server).store("s1");
+    let mut etcd = Etcd::connect(of_store(), "r0", members(), "node1").unwrap();
     etcd.acquire(&first()).unwrap();
-    let renamed = Members::new(["node4", "node2", "node3"]).unwrap();
-    let mut etcd = Etcd::connect(options(&server), "r0", renamed, "node2").unwrap();
+    let renamed = || Members::new(["node4", "node2", "node3"]).unwrap();
+    let mut stranger = Etcd::connect(options(&server), "r0", renamed(), "node2").unwrap();
+    refused(stranger.forget(), ErrorKind::Config, "another store");
+    let mut etcd = Etcd::connect(of_store(), "r0", renamed(), "node2").unwrap();
     assert_eq!(etcd.forget().unwrap(), None);
     assert_eq!(etcd.observe().unwrap(), None);
 }
@@ -557,5 +561,5 @@ fn second_cluster_that_uses_the_same_key_prefix_is_refused() {
     // Other names are no nodes here.
     let theirs = Members::new(["alpha", "beta"]).unwrap();
     let mut other = Etcd::connect(options(&server).prefix("/a"), "r0", theirs, "beta").unwrap();
-    refused(other.observe(), ErrorKind::Config, "another cluster");
+    refused(other.observe(), ErrorKind::Config, "another store");
 }

@@ -5,6 +5,7 @@
     unused_imports,
     unused_must_use,
     clippy::all,
+    clippy::unwrap_used,
     reason = "frozen code may get warnings, but no errors"
 )]
 

@@ -256,7 +256,7 @@ fn half(name: &str) -> Session {
 
 /// Switches over from node1 to node2 with the requests of a released coordinator.
 pub(crate) fn switchover_breaks(cluster: &Cluster) -> Vec<String> {
-    let [handover, release] = ["handover", "release"].map(|name| half(name));
+    let [handover, release] = ["handover", "release"].map(half);
     std::thread::scope(|scope| {
         let target = scope.spawn(|| server_breaks(cluster, "node2", &handover, "| tee /run/half"));
         testkit::wait_until("node2 waits for the release", || {
