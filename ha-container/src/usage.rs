@@ -205,6 +205,16 @@ impl Usage {
         &self.mounts
     }
 
+    /// Entries for what the host has mounted below the root file system, which liblxc binds recursively.
+    pub fn mounts_below_root(&self) -> impl Iterator<Item = MountEntry> {
+        self.roots.iter().map(|root| MountEntry {
+            source: root.clone(),
+            target: "/".into(),
+            kind: "none".into(),
+            options: vec!["rbind".into(), "ro".into()],
+        })
+    }
+
     /// Those of the [`mounts`](Self::mounts) that are from the fstab.
     #[must_use]
     pub fn fstab(&self) -> &[MountEntry] {

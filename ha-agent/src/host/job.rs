@@ -78,6 +78,8 @@ pub(crate) enum StoreJob {
     CheckStateDir,
     /// Runs the preflight checks on this node: [`Output::Obstacle`].
     Preflight,
+    /// Looks for data that a switchover would leave on this node: [`Output::Obstacle`].
+    CheckMounts,
     /// [`Output::FenceSetup`].
     ReadFenceSetup,
     /// Fails like a switchover to this node if that would be refused.
@@ -204,7 +206,10 @@ impl Job {
         Duration::from_secs(match self {
             Job::Read { .. } | Job::ProbeNetwork(_) => 15,
             Job::Power { .. } => 600,
-            Job::Store(_, StoreJob::CheckStateDir | StoreJob::Preflight) => 10,
+            Job::Store(
+                _,
+                StoreJob::CheckStateDir | StoreJob::Preflight | StoreJob::CheckMounts,
+            ) => 10,
             Job::Store(_, StoreJob::Operate(Operation::Promote | Operation::ExplainQuorum, _)) => {
                 30
             }

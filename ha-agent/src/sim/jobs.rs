@@ -310,8 +310,8 @@ impl World {
                     .filter(|first| **first == id)?;
                 self.save(at, file);
             }
-            Evict | Deactivate | ReportResyncEnd | CheckStateDir | CheckSwitchover(_)
-            | AskStandby(_) | SyncMode(_) => {}
+            Evict | Deactivate | ReportResyncEnd | CheckStateDir | CheckMounts
+            | CheckSwitchover(_) | AskStandby(_) | SyncMode(_) => {}
         }
         if changes_drbd {
             self.settle(at.store);

@@ -279,6 +279,10 @@ impl Engine for EtcdEngine {
                 self.preflight_check.check_ended(cx.now, result);
                 service.schedule.wake();
             }
+            (StoreJob::CheckMounts, result) => {
+                self.mounts_check.check_ended(cx.now, result);
+                service.schedule.wake();
+            }
             (StoreJob::ReadFenceSetup, result) => {
                 self.fence_setup_read_ended(service, cx.now, result)
             }

@@ -118,6 +118,10 @@ impl Runner {
                     obstacle.map(|finding| finding.to_string()),
                 ));
             }
+            StoreJob::CheckMounts => {
+                let mount = preflight::data_left_behind(resource);
+                return Ok(Output::Obstacle(mount.map(|finding| finding.to_string())));
+            }
             StoreJob::ReadFenceSetup => return fence_setup(entry),
             StoreJob::Detach => step(&|node| node.detach_by_force(DRBD_TIMEOUT).map(drop))?,
             StoreJob::Disconnect(peer) => {

@@ -36,7 +36,7 @@ pub fn mounts_outside_store(
                 "its writable mount of {source} at {target} is not in the store, so that data would stay behind in a switchover"
             ),
             format!(
-                "move the data into {}, or mount it read-only; if each node may have its own, add \"{source}\" to `node_local` of {name} in the placement, and run `failover apply`",
+                "move the data into {}, or mount it read-only, and restart the container; if each node may have its own, add \"{source}\" to `node_local` of {name} in the placement, and run `failover apply`",
                 shown(&resource.mount)
             ),
         )
@@ -59,9 +59,10 @@ pub(super) fn of_placed_containers(resource: &Resource) -> Vec<Finding> {
         let placed = resource.containers.iter().filter(|it| !it.guest);
         let findings = placed.filter_map(|container| {
             let usage = Usage::read(&resource.lxcpath.join(&container.name)).ok()?;
+            let mounts = usage.mounts().iter().cloned();
             Some(mounts_outside_store(
                 &container.name,
-                usage.mounts(),
+                &Vec::from_iter(mounts.chain(usage.mounts_below_root())),
                 &resource.mount,
                 &resource,
             ))

@@ -1,4 +1,4 @@
-//! The checks with which a standby answers whether it could start the store.
+//! The checks with which a standby answers whether it could start the store, and the owner whether it may give it up.
 
 use std::time::Duration;
 
@@ -32,6 +32,11 @@ impl CachedCheck {
         Self::new(StoreJob::Preflight, PREFLIGHT_VALIDITY)
     }
 
+    /// Creates the check whether all data of the containers moves with the store.
+    pub(super) fn mounts() -> Self {
+        Self::new(StoreJob::CheckMounts, PREFLIGHT_VALIDITY)
+    }
+
     fn new(job: StoreJob, validity: Duration) -> Self {
         CachedCheck {
             error: None,
@@ -55,8 +60,8 @@ impl CachedCheck {
     pub(super) fn check_ended(&mut self, now: Duration, result: JobResult) {
         self.error = match (result, &self.job) {
             (Ok(Output::Obstacle(obstacle)), _) => obstacle,
-            // A preflight check that fails to run does not count as an obstacle to a start.
-            (Ok(_), _) | (Err(_), StoreJob::Preflight) => None,
+            // A preflight check that fails to run does not count as an obstacle.
+            (Ok(_), _) | (Err(_), StoreJob::Preflight | StoreJob::CheckMounts) => None,
             (Err(failure), _) => Some(failure.why),
         };
         (self.job_is_running, self.result_valid_until) = (false, now + self.result_validity);

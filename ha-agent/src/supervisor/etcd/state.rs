@@ -148,6 +148,7 @@ pub(crate) struct EtcdEngine {
     pub(super) announces_step_down: bool,
     pub(super) state_dir_check: CachedCheck,
     pub(super) preflight_check: CachedCheck,
+    pub(super) mounts_check: CachedCheck,
     pub(super) fence_handler_calls: BTreeMap<ClientId, FenceHandlerCall>,
     /// When this node next repeats its report that the resync has ended, while the record still
     /// lists this node as outdated.
@@ -258,6 +259,7 @@ impl EtcdEngine {
             announces_step_down: false,
             state_dir_check: CachedCheck::state_dir(),
             preflight_check: CachedCheck::preflight(),
+            mounts_check: CachedCheck::mounts(),
             fence_handler_calls: BTreeMap::new(),
             next_resync_end_report_at: None,
             record: None,

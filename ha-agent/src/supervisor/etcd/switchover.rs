@@ -95,6 +95,13 @@ impl EtcdEngine {
             .member_statuses
             .get(to)
             .is_some_and(|member| member.answers.as_ref() == Some(id));
+        // Without ssh, the operator's command could not look at this node's containers.
+        let is_by_choice = cause.kind == CauseKind::Requested
+            && !service.agent_is_exiting
+            && service.disk_fault.is_none();
+        let are_mounts_checked = is_by_choice && self.mounts_check.is_fresh_or_rerun(service, cx);
+        let data_left_behind = (self.mounts_check.error.clone()).filter(|_| are_mounts_checked);
+        let is_waiting = !target_has_answered || is_by_choice != are_mounts_checked;
         let target = match (
             &self.notes.disarmed,
             self.choose_target(service, Some(to), cause.kind),
@@ -110,13 +117,13 @@ impl EtcdEngine {
             {
                 Err("the client network is back".into())
             }
-            _ if !target_has_answered && cx.now < *until && service.peers.contains(to) => {
+            _ if is_waiting && cx.now < *until && service.peers.contains(to) => {
                 return self.read_record_when_due(service, cx);
             }
             (_, Ok(_)) if !target_has_answered => Err(format!(
                 "failover-agent on {to} did not answer through etcd: it is not running, or cannot reach etcd"
             )),
-            (_, target) => target,
+            (_, target) => data_left_behind.map_or(target, Err),
         };
         if let Err(why) = &target {
             service.switchover_failed(cause.kind, why);
@@ -166,6 +173,7 @@ impl EtcdEngine {
             Some(&question),
             Lifetime::For(notes::SWITCHOVER_REQUEST_TTL),
         );
+        self.mounts_check.expire_result();
         self.own_step_down_fault = cause.kind.is_fault().then(|| cause.reason(cx.me()));
         self.switchover = Switchover::AskingTarget {
             id: question.id,
