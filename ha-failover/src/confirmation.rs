@@ -36,8 +36,11 @@ use crate::state::running::PidFile;
 /// How long a command waits to tell the peers that this node has left.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long DRBD's handler waits for the detached helper to read the superblock.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long `fence-peer` waits for the detached helper to read the superblock. The service's writes
+/// are suspended meanwhile.
+const LOOK_AFTER_LOSS_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The same for `before-resync-target`, where the helper may also have to ask by ssh.
+const LOOK_BEFORE_RESYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A handler's request that the detached helper reads the superblock, before DRBD changes it.
 pub(crate) struct Look(Marker);
@@ -60,9 +63,8 @@ impl Look {
     /// Waits for the helper, but only briefly, because a hung disk must not block DRBD's handler.
     pub(crate) fn wait(&self) {
         let limit = match self.0.kind {
-            // The service's writes are suspended meanwhile.
-            MarkerKind::LookAfterLoss => LOOK_TIMEOUT / 2,
-            _ => LOOK_TIMEOUT,
+            MarkerKind::LookAfterLoss => LOOK_AFTER_LOSS_TIMEOUT,
+            _ => LOOK_BEFORE_RESYNC_TIMEOUT,
         };
         let begun = Instant::now();
         while self.0.exists() && begun.elapsed() < limit {

@@ -14,6 +14,7 @@ pub(crate) mod lock;
 pub(crate) mod maintenance;
 pub mod marker;
 pub(crate) mod resync_markers;
+pub(crate) mod root_block;
 pub(crate) mod running;
 pub(crate) mod store_reserve;
 pub mod verify;

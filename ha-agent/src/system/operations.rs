@@ -69,7 +69,7 @@ pub(super) fn run(
                 _ => operate::switch(&cluster, name, Some(to), &mut observer)?,
             }
         }
-        (Operation::Promote, _) => return promote(name),
+        (Operation::Promote, _) => return promote(entry),
         (Operation::ExplainQuorum, _) => return explain_quorum(name),
         (_, None) => {
             let facts = entry.with_node(|node| node.facts())??;
@@ -130,15 +130,12 @@ fn observer(entry: &Entry, progress: &(dyn Fn(Duration) + Sync)) -> impl FnMut(&
     }
 }
 
-fn promote(name: &str) -> JobResult {
+fn promote(entry: &Entry) -> JobResult {
     point("before", "primary");
-    let resource = ResourceName::new(name).map_err(failed)?;
-    let promoted = Drbd::open().and_then(|drbd| drbd.primary(&resource, DRBD_TIMEOUT)?.done());
-    promoted.map_err(|e| {
-        Failure::new(
-            FailureKind::NotPromoted,
-            format_args!("promotion failed: {e}"),
-        )
+    let promoted = entry.with_node(|node| agent::promote(node, DRBD_TIMEOUT))?;
+    promoted.map_err(|failure| {
+        let why = format!("promotion failed: {}", failure.message);
+        Failure::new(FailureKind::NotPromoted, why)
     })?;
     point("after", "primary");
     Ok(Output::Done)

@@ -19,6 +19,7 @@ mod client;
 mod commands;
 mod fence_peer;
 mod health;
+mod promote;
 mod protocol;
 mod reconnect;
 mod records;
@@ -32,6 +33,7 @@ pub use client::{Client, ClientError, SOCKET, ask, shown, status};
 pub use commands::{arm, disarm, resume};
 pub use fence_peer::{FenceAuthority, FenceDecision, FencePeerHandler, foreign_helper};
 pub use health::{Health, blocked_heartbeat};
+pub use promote::promote;
 pub use protocol::{AgentRequest, AgentResponse};
 pub use reconnect::reset_connection;
 pub use records::{

@@ -76,7 +76,7 @@ impl Facts {
             all.push(Finding::new(Severity::Warning, Code::DataMayBeStale,
                 name,
                 format!("the replica on {node} is older than its peer knows it to have been, as after a restored image"),
-                advice!("it is copied in full once the nodes are connected; {} on {node} waits for that", Run::WaitSync.of(name).on(node)),
+                advice!("it is copied in full once the nodes are connected; {} on {node} waits for that. In a split brain, {node} is the victim", Run::WaitSync.of(name).on(node)),
             ));
         } else if self.resync_unconfirmed && is_in_sync {
             all.push(Finding::new(Severity::Warning, Code::DataMayBeStale,
@@ -113,7 +113,10 @@ impl Facts {
         } else if drbd.fencing.is_some() && !drbd.freezes() && drbd.quorum.is_none() {
             (
                 format!("DRBD runs without `fencing resource-and-stonith` on {node}"),
-                "set it on all nodes, with `failover enable fencing` or in drbd.conf".into(),
+                advice!(
+                    "set it in drbd.conf on all nodes, and run {} on each",
+                    Run::Reload.of(name)
+                ),
             )
         } else {
             return None;

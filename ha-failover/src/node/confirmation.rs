@@ -25,7 +25,7 @@ use super::host_snapshot::HostSnapshot;
 use super::step::{Performed, failed};
 use crate::base::error::Result;
 use crate::base::runtime;
-use crate::model::facts::{Drbd, Facts, Role};
+use crate::model::facts::{Disk, Drbd, Facts, Role};
 use crate::model::hazards::unconfirmed_remedy;
 use crate::node::cib;
 use crate::placement::Resource;
@@ -97,10 +97,16 @@ pub(crate) fn run_exchange(
             std::thread::sleep(Duration::from_secs(1));
         }
     }
+    let login = |evidence: &Evidence<'_>, connection: &Connection| {
+        let node = node()?;
+        let mut peers = node.resource.others(&node.name).into_iter();
+        let peer = peers.find(|peer| node.connection_of(evidence, peer) == Some(connection))?;
+        ask(&node.resource, &node.name, peer)
+    };
     let [mut interval, longest] = ESCALATE;
     let mut since = Instant::now();
     loop {
-        match exchange.round()? {
+        match exchange.round(&login)? {
             Progress::Done => break,
             Progress::Waiting => (since, interval) = (Instant::now(), ESCALATE[0]),
             Progress::Unanswered { by_udp } => {
@@ -234,26 +240,40 @@ impl Node {
 
     /// Refuses to serve a replica that a peer finds to be older than it once was.
     pub(super) fn verify_not_older(&self, drbd: &Drbd) -> Performed<()> {
-        if self.generations().arrival().is_none() || !drbd.is_current() {
+        if self.generations().arrival().is_none() {
             return Ok(());
         }
         self.exchange_confirmations(drbd, false);
         let is_older = self.generations().arrival().is_some_and(|it| it.is_older);
-        if !is_older && self.observed()?.all_disks(crate::facts::Disk::UpToDate) {
+        let is_whole = |drbd: &Drbd| drbd.all_disks(Disk::UpToDate);
+        if !is_older && (!is_whole(drbd) || is_whole(&self.observed()?)) {
             return Ok(());
         }
         let name = &self.resource.name;
         Err(failed(format!(
-            "{name}: this replica is older than {} knows it to have been, and is copied in full",
+            "{name}: this replica is older than {} knows it to have been, as after a restored image",
             self.peer()
         ))
         .remedy(format!(
-            "run `failover wait-sync {name}`, then this command again"
+            "see `failover status {name}`"
         )))
     }
 
+    /// Runs a promotion for which no operator has vouched, after comparing the generations.
+    pub(crate) fn promote_unless_older<T>(
+        &self,
+        seen: &Drbd,
+        promote: impl FnOnce() -> Performed<T>,
+    ) -> Performed<T> {
+        self.verify_not_older(seen)?;
+        if seen.role != Role::Primary {
+            self.record_peers_in_sync(seen);
+        }
+        self.promoting(promote)
+    }
+
     /// Runs a promotion, during which DRBD's `fence-peer` handler starts no exchange.
-    pub(super) fn promoting(&self, promote: impl FnOnce() -> Performed) -> Performed {
+    pub(super) fn promoting<T>(&self, promote: impl FnOnce() -> Performed<T>) -> Performed<T> {
         let file = PidFile::of_promotion(&self.resource.name);
         // Without the file, the handler only takes longer.
         let _ = self.tidy(|| file.claim())?;

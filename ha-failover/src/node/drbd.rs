@@ -135,7 +135,7 @@ impl Node {
     }
 
     /// The resource in the kernel, or a failure if it does not exist.
-    pub(super) fn observed(&self) -> Performed<Drbd> {
+    pub(crate) fn observed(&self) -> Performed<Drbd> {
         let seen = self.snapshot().map_err(|e| error(&e))?;
         seen.ok_or_else(|| self.not_configured())
     }

@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use node_ops::files;
 use serde::{Deserialize, Serialize};
 
@@ -25,12 +24,33 @@ const LOCATIONS_DIR: &str = runtime_path!("generations");
 const ARRIVAL_FILE: &str = "arrival.json";
 const PEERS_FILE: &str = "peer-generations.json";
 
+/// What this node knows of a peer's Btrfs generation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PeerGeneration {
+    /// It has had at least this one.
+    pub(crate) had: u64,
+    /// This node's generation when it lost a peer whose disk may have failed some time before. Nothing
+    /// shows how far that disk got, so it counts as older if it is attached again.
+    pub(crate) lost_at: u64,
+}
+
+impl PeerGeneration {
+    /// Whether a replica that has arrived like this must be copied in full.
+    pub(crate) fn exceeds(self, arrival: Arrival) -> bool {
+        self.had > arrival.generation
+            || (self.lost_at > arrival.generation && !arrival.has_stayed_attached)
+    }
+}
+
 /// What a replica held when it was attached or began a resync. The record lasts until a peer has
 /// compared it, the replica is invalidated, or this node serves it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Arrival {
     pub(crate) generation: u64,
+    /// The disk has not been detached, and only a resync has caused this record.
+    pub(crate) has_stayed_attached: bool,
     /// DRBD has written to the replica since, so that it now looks current in any case.
     pub(crate) has_followed_peer: bool,
     /// A peer knows that this node once had a later generation.
@@ -41,9 +61,7 @@ pub(crate) struct Arrival {
 
 /// Reads the generation from below DRBD. Returns `None` if `disk` has no Btrfs or cannot be read.
 pub(crate) fn generation_on(disk: &Path) -> Option<u64> {
-    let file = fs::File::open(disk).ok()?;
-    // DRBD writes past the page cache of the backing device.
-    posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).ok()?;
+    super::root_block::open(disk)?;
     Some(node_ops::mounts::find_btrfs(disk).ok()??.generation)
 }
 
@@ -76,9 +94,10 @@ impl Generations {
     }
 
     /// Records an arrival with `generation`, unless an earlier one has not been compared yet.
-    pub(crate) fn record_arrival(&self, generation: u64) -> Result<()> {
+    pub(crate) fn record_arrival(&self, generation: u64, has_stayed_attached: bool) -> Result<()> {
         let arrival = Arrival {
             generation,
+            has_stayed_attached,
             ..Arrival::default()
         };
         match self.arrival() {
@@ -103,19 +122,26 @@ impl Generations {
         self.remove(ARRIVAL_FILE);
     }
 
-    /// The generation that the peer with this node ID is known to have had. DRBD 8.4 has no node
-    /// IDs, and its peer counts as 0.
-    pub(crate) fn of_peer(&self, node_id: u32) -> Option<u64> {
-        self.peers().get(&node_id).copied()
+    /// The record of the peer with this node ID. DRBD 8.4 has no node IDs, and its peer counts as 0.
+    pub(crate) fn of_peer(&self, node_id: u32) -> PeerGeneration {
+        self.peers().get(&node_id).copied().unwrap_or_default()
     }
 
-    /// Records that these peers have had at least these generations.
-    pub(crate) fn record_peers(&self, known: impl IntoIterator<Item = (u32, u64)>) -> Result<()> {
+    /// Records that these peers have had at least `generation`.
+    pub(crate) fn record_peers(&self, node_ids: &[u32], generation: u64) -> Result<()> {
+        self.update_peers(node_ids, |peer| peer.had = generation.max(peer.had))
+    }
+
+    /// Records [`PeerGeneration::lost_at`].
+    pub(crate) fn record_peers_out_of_sync(&self, node_ids: &[u32], generation: u64) -> Result<()> {
+        self.update_peers(node_ids, |peer| peer.lost_at = generation)
+    }
+
+    fn update_peers(&self, node_ids: &[u32], change: impl Fn(&mut PeerGeneration)) -> Result<()> {
         let before = self.peers();
         let mut peers = before.clone();
-        for (node_id, generation) in known {
-            let recorded = peers.entry(node_id).or_default();
-            *recorded = generation.max(*recorded);
+        for node_id in node_ids {
+            change(peers.entry(*node_id).or_default());
         }
         if peers == before {
             return Ok(());
@@ -129,7 +155,7 @@ impl Generations {
         self.remove(PEERS_FILE);
     }
 
-    fn peers(&self) -> BTreeMap<u32, u64> {
+    fn peers(&self) -> BTreeMap<u32, PeerGeneration> {
         let peers = read_json(&self.state_dir.join(PEERS_FILE));
         peers.ok().flatten().unwrap_or_default()
     }
@@ -155,14 +181,25 @@ mod tests {
             volume: 0,
         };
         for (found, recorded) in [(9, 9), (12, 9), (7, 7)] {
-            records.record_arrival(found).unwrap();
+            records.record_arrival(found, false).unwrap();
             assert_eq!(records.arrival().unwrap().generation, recorded);
         }
-        records.record_peers([(0, 9), (1, 4)]).unwrap();
-        records.record_peers([(0, 8), (1, 5)]).unwrap();
-        assert_eq!(
-            [0, 1, 2].map(|id| records.of_peer(id)),
-            [Some(9), Some(5), None]
-        );
+        records.record_peers(&[0], 9).unwrap();
+        records.record_peers(&[0, 1], 5).unwrap();
+        assert_eq!([0, 1, 2].map(|id| records.of_peer(id).had), [9, 5, 0]);
+    }
+
+    #[test]
+    fn loss_of_a_peer_that_was_out_of_sync_counts_only_against_a_disk_that_was_detached() {
+        let known = PeerGeneration { had: 4, lost_at: 9 };
+        let exceeds = |generation, has_stayed_attached| {
+            known.exceeds(Arrival {
+                generation,
+                has_stayed_attached,
+                ..Arrival::default()
+            })
+        };
+        assert!(exceeds(8, false) && exceeds(3, true));
+        assert!(!exceeds(9, false) && !exceeds(4, true));
     }
 }

@@ -314,7 +314,7 @@ pub(super) fn combine(resource: &Resource, reports: &[NodeReport]) -> Overview {
         disagree: placement_differences
             .iter()
             .cloned()
-            .chain(owner_conflict(reports))
+            .chain(owner_conflict(name, reports))
             .collect(),
         placement_differences,
         nodes,
@@ -555,7 +555,7 @@ fn placement_differences(reports: &[NodeReport]) -> Vec<String> {
 }
 
 /// An older epoch with the same owner is harmless.
-fn owner_conflict(reports: &[NodeReport]) -> Option<String> {
+fn owner_conflict(resource: &str, reports: &[NodeReport]) -> Option<String> {
     let ledgers = reports.iter().filter_map(|s| {
         let ledger = &s.facts.as_ref()?.ledger;
         // A node that took no part in the last move records it with its next operation.
@@ -574,6 +574,15 @@ fn owner_conflict(reports: &[NodeReport]) -> Option<String> {
         let words = ledgers.iter();
         let words =
             words.map(|(node, owner, epoch)| format!("{node} records {owner} (epoch {epoch})"));
-        format!("owner: {}", words.collect::<Vec<_>>().join("; "))
+        let conflict = format!("owner: {}", words.collect::<Vec<_>>().join("; "));
+        // A node that was restored from an image has an old ledger. `start` is then refused everywhere.
+        let has_claimant = ledgers.iter().any(|(node, owner, _)| node == owner);
+        let latest = ledgers.iter().max_by_key(|(.., epoch)| epoch);
+        match latest.filter(|_| !has_claimant) {
+            Some((_, owner, _)) => {
+                format!("{conflict}; `failover switch {resource} --to {owner}` settles that")
+            }
+            None => conflict,
+        }
     })
 }

@@ -22,21 +22,24 @@ impl Node {
             resource: self.resource_name()?,
         };
         let mut done = Done::already();
-        if self.observed()?.role != Role::Primary {
+        let seen = self.observed()?;
+        if seen.role != Role::Primary {
             if self.ledger().map_err(|e| error(&e))?.claimed_in.is_some() {
                 self.record(ownership::record_takeover_start)?;
             }
             let mut retry = Retry::within(deadline);
-            done = loop {
-                match self.try_run("promoted", &operation, retry.left().max(MIN_TIMEOUT))? {
-                    Ok(o) => break outcome(o, &operation.to_string())?,
-                    // After the loss of a node the others first agree whose data is the newest.
-                    Err(e)
-                        if (passing(&e) || e.kind() == ErrorKind::NoCurrentData)
-                            && retry.again(self) => {}
-                    Err(e) => return Err(failure(&e)),
+            done = self.promote_unless_older(&seen, || {
+                loop {
+                    match self.try_run("promoted", &operation, retry.left().max(MIN_TIMEOUT))? {
+                        Ok(o) => break outcome(o, &operation.to_string()),
+                        // After the loss of a node the others first agree whose data is the newest.
+                        Err(e)
+                            if (passing(&e) || e.kind() == ErrorKind::NoCurrentData)
+                                && retry.again(self) => {}
+                        Err(e) => break Err(failure(&e)),
+                    }
                 }
-            };
+            })?;
         }
         let why = match Grant::seen(&self.observed()?) {
             Ok(grant) => return Ok(done.note(grant.to_string())),

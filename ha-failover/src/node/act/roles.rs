@@ -29,8 +29,7 @@ impl Node {
     /// tells them if this node has given up its fencing policy.
     pub(super) fn promote_with_peers(&self, deadline: Duration) -> Performed {
         let seen = self.observed()?;
-        self.verify_not_older(&seen)?;
-        let done = self.promote(&seen, deadline)?;
+        let done = self.promote_unless_older(&seen, || self.promote(&seen, deadline))?;
         if self.owes_withdrawal(&seen) {
             self.withdraw_policy(deadline, || Ok(Done::already()))?;
         }
@@ -131,7 +130,7 @@ impl Node {
         }
         self.consent(&seen, off, "any more")?;
         self.verify_attached_disk(&seen)?;
-        self.record_lost_peers(&seen, off);
+        self.record_peers_in_sync(&seen);
         let ledger = self.ledger().map_err(|e| error(&e))?;
         let looks_ahead_afterwards =
             ledger.owner.as_ref() == Some(&self.name) && !seen.has_own_generation();

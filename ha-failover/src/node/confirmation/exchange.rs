@@ -31,8 +31,10 @@ const PAUSE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)
 const LISTEN_FOR: Duration = Duration::from_secs(120);
 /// How long a process stays after the last question, for a peer whose process was just replaced.
 const LINGER: Duration = Duration::from_secs(1);
-/// How long a resync from a Secondary is held up for the generation of its source.
+/// How long the generation of a resync's source is awaited by UDP, before it is asked by ssh.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long that source may take to compare itself with this replica.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The least pause after a dump of DRBD's state that `took` so long. Each dump covers all resources,
 /// so many exchanges at once would otherwise starve DRBD's connections. With few resources, a slow
@@ -41,6 +43,9 @@ fn backoff(took: Duration, resources: usize) -> Duration {
     let limit = Duration::from_millis(500 * resources.min(20) as u64);
     (took * 20).min(limit)
 }
+
+/// Asks the peer behind a connection by ssh.
+pub(super) type Login<'a> = &'a dyn Fn(&Evidence<'_>, &Connection) -> Option<Testimony>;
 
 pub(super) enum Progress {
     Done,
@@ -147,22 +152,24 @@ impl Exchange {
             let generation = before.generation()?;
             let state = self.drbd.snapshot(OPERATION_DUMP_TIMEOUT).ok()?;
             let after = Evidence::new(state.resource(&self.resource)?, before.generations);
-            let peers = after.absent_peers_in_sync().into_iter();
-            Some(peers.map(move |node_id| (node_id, generation)))
+            let (in_sync, mut out_of_sync) = (after.absent_peers_in_sync(), after.unfenced_peers());
+            out_of_sync.retain(|peer| !in_sync.contains(peer));
+            Some((generation, in_sync, out_of_sync))
         };
         let known = (!before.drbd.connected()).then(look).flatten();
         // The handler does not wait for the state directory.
         requests.iter().for_each(Marker::remove);
-        if let Some((records, known)) = before.generations.zip(known) {
+        if let Some((records, (generation, in_sync, out_of_sync))) = before.generations.zip(known) {
             // Without the record, only the comparison is missed.
-            let _ = records.record_peers(known);
+            let _ = records.record_peers(&in_sync, generation);
+            let _ = records.record_peers_out_of_sync(&out_of_sync, generation);
         }
     }
 
     /// Records the generation that a resync is about to overwrite. If the source has returned with a
     /// lower one, it was reverted while it was Primary, and this replica is recorded as ahead, so
     /// that the handler refuses the resync. Returns whether the handler may go on.
-    fn look_before_resync(&mut self, evidence: &Evidence<'_>) -> bool {
+    fn look_before_resync(&mut self, evidence: &Evidence<'_>, login: Login<'_>) -> bool {
         confirmed_policy::forget(&self.resource);
         if evidence.is_copied_in_full() {
             self.generations
@@ -175,19 +182,27 @@ impl Exchange {
         };
         // A disk that has stayed attached may only have missed the superblock that was in flight
         // when the link failed. After an attach, the exact generation is recorded already.
-        let _ = records.record_arrival(generation.saturating_add(1));
-        let is_discarded = evidence.arrival().is_some_and(|it| it.is_discarded);
-        if is_discarded || evidence.drbd.primary_peer().is_some() {
+        let _ = records.record_arrival(generation.saturating_add(1), true);
+        if evidence.is_given_up() || evidence.drbd.primary_peer().is_some() {
             return true;
         }
         let connections = evidence.resource.connections.iter();
         let mut sources = connections.filter(|it| is_connected(it) && !resync_is_over(it));
         sources.all(|source| {
             let id = node_id(source);
-            let Some(said) = self.peers.get(&id).and_then(|peer| peer.testimony) else {
-                return !self.wire.reaches(id) || self.begun.elapsed() > SOURCE_TIMEOUT;
+            let said = self.peers.get(&id).and_then(|peer| peer.testimony);
+            if said.is_none() && self.wire.reaches(id) && self.begun.elapsed() < SOURCE_TIMEOUT {
+                return false;
+            }
+            let Some(said) = said.or_else(|| login(evidence, source)) else {
+                return true;
             };
-            if said.arrived_with.is_some_and(|it| it < generation) {
+            if let Some(arrival) = said.arrival.filter(|it| it.generation < generation) {
+                // Only the source can see whether it lacks more than the last superblock.
+                let is_undecided = !arrival.is_older && arrival.generation + 1 == generation;
+                if is_undecided && self.begun.elapsed() < VERDICT_TIMEOUT {
+                    return false;
+                }
                 let guards = GuardFiles {
                     state_dir: records.state_dir.clone(),
                     drbd_names: self.objects.clone(),
@@ -195,7 +210,7 @@ impl Exchange {
                 };
                 // The links in the runtime directory suffice for the refusal.
                 let _ = guards.apply(GuardEvent::UnreplicatedWrites);
-                let _ = records.record_peers([(id, generation)]);
+                let _ = records.record_peers(&[id], generation);
                 // The source must hear that now, because the refusal ends the connection.
                 let peer = self.peers.entry(id).or_default();
                 peer.questions.extend(peer.last_question);
@@ -205,7 +220,7 @@ impl Exchange {
     }
 
     /// Handles what has arrived, asks what is open, and waits a moment for more.
-    pub(super) fn round(&mut self) -> Result<Progress> {
+    pub(super) fn round(&mut self, login: Login<'_>) -> Result<Progress> {
         if self.is_replaced() {
             return Ok(Progress::Done);
         }
@@ -233,7 +248,7 @@ impl Exchange {
             }
         }
         for request in of_kind(MarkerKind::LookBeforeResync) {
-            if self.look_before_resync(&evidence) {
+            if self.look_before_resync(&evidence, login) {
                 request.remove();
             }
         }

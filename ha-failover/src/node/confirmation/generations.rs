@@ -6,6 +6,7 @@ use crate::base::threads;
 use crate::model::facts::{Disk, Drbd, Role};
 use crate::node::Node;
 use crate::state::generations::{Generations, generation_on};
+use crate::state::resync_markers::{Marker, MarkerKind};
 
 impl Node {
     pub(in crate::node) fn generations(&self) -> Generations {
@@ -29,7 +30,7 @@ impl Node {
             if let Some(generation) = evidence.generation()
                 && evidence.drbd.role != Role::Primary
             {
-                let _ = self.tidy(|| records.record_arrival(generation));
+                let _ = self.tidy(|| records.record_arrival(generation, false));
             }
         });
     }
@@ -44,31 +45,33 @@ impl Node {
         }
         let _ = self.with_evidence(|evidence| {
             if let Some(generation) = evidence.generation() {
-                let peers = evidence.absent_peers_in_sync().into_iter();
-                let known = peers.map(|node_id| (node_id, generation));
-                let _ = self.tidy(|| records.record_peers(known));
+                let peers = evidence.absent_peers_in_sync();
+                let _ = self.tidy(|| records.record_peers(&peers, generation));
             }
         });
     }
 
-    /// Records that `peers` have the present generation, if this node is a standby that has followed
-    /// them until now. A thread writes the record, so that a failover does not wait for the disk.
-    pub(in crate::node) fn record_lost_peers(&self, seen: &Drbd, peers: &[String]) {
-        let has_followed = |name: &&String| {
-            let peer = seen.peers.get(*name);
-            peer.is_some_and(|peer| peer.volumes.values().all(|it| !it.lacks_generation))
-        };
+    /// Before a promotion, records that the peers which are in sync have the present generation. A
+    /// thread writes the record, so that the service does not wait for the disk.
+    pub(in crate::node) fn record_peers_in_sync(&self, seen: &Drbd) {
         let has_consistent_disks = seen.volumes.values().all(|it| it.disk >= Disk::Consistent);
         if !has_consistent_disks || seen.asynchronous() || self.generations().arrival().is_some() {
             return;
         }
+        // The target of a resync is still to be compared with what it had before that.
+        let is_source = |marker: &Marker| matches!(marker.kind, MarkerKind::Source(_));
+        let has_unconfirmed_target = self.markers(seen).iter().any(is_source);
+        let in_sync = seen.copies().filter(|(_, peer)| {
+            peer.volumes.values().all(|it| !it.lacks_generation)
+                && (!peer.connected() || (peer.is_up_to_date() && !has_unconfirmed_target))
+        });
         let Some(generation) = self.generation() else {
             return;
         };
-        let ids = peers.iter().filter(has_followed);
-        let known: Vec<_> = ids.map(|name| (self.node_id(name), generation)).collect();
+        let peers: Vec<_> = in_sync.map(|(name, _)| self.node_id(name)).collect();
         let records = self.generations();
-        let _ = threads::spawn("ha-generations", move || drop(records.record_peers(known)));
+        let record = move || drop(records.record_peers(&peers, generation));
+        let _ = threads::spawn("ha-generations", record);
     }
 
     /// The generation with which this node has left, if its replica was complete `before`.
@@ -81,7 +84,7 @@ impl Node {
     pub(crate) fn record_departure(&self, peer: &str, generation: u64) -> Result<()> {
         self.resource.has(peer)?;
         self.generations()
-            .record_peers([(self.node_id(peer), generation)])
+            .record_peers(&[self.node_id(peer)], generation)
     }
 
     /// The number by which the records name a peer. It is 0 on DRBD 8.4.

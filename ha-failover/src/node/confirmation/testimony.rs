@@ -1,15 +1,20 @@
 //! What one node confirms to another, and what the other concludes from it. UDP and ssh carry the
 //! same [`Testimony`].
 
-use drbd_nl::{Connection, ConnectionState, Device, DiskState, ReplicationState, Resource};
+use std::path::Path;
+
+use drbd_nl::{
+    Connection, ConnectionState, Device, DiskState, PeerDevice, ReplicationState, Resource,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::base::runtime;
 use crate::model::facts::{Disk, Drbd, Protocol, Role};
 use crate::node::drbd::{facts, role};
 use crate::state::confirmed_policy;
-use crate::state::generations::{Arrival, Generations, generation_on};
+use crate::state::generations::{Arrival, Generations, PeerGeneration, generation_on};
 use crate::state::resync_markers::{Marker, MarkerKind, UNCONFIRMED_RESYNC_DIR, drbd_object_names};
+use crate::state::root_block::RootBlock;
 
 /// A node's statement to one peer, from its kernel's state and its records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,10 +25,13 @@ pub(crate) struct Testimony {
     has_policy: Option<bool>,
     /// It takes the peer for UpToDate, and would not go on unnoticed after losing it.
     relies_on_peer: bool,
-    /// The generation that the peer is known to have had.
-    peer_had: Option<u64>,
-    /// The generation with which its own replica has arrived, if no peer has compared it yet.
-    pub(super) arrived_with: Option<u64>,
+    /// What it has recorded of the peer's generation.
+    of_peer: PeerGeneration,
+    /// The last transaction of its own replica, while no node is Primary. A replica that DRBD takes
+    /// for complete must have that too.
+    at_rest: Option<RootBlock>,
+    /// How its own replica has arrived, until a peer's word has cleared it.
+    pub(super) arrival: Option<Arrival>,
 }
 
 impl Testimony {
@@ -68,10 +76,14 @@ impl<'a> Evidence<'a> {
     }
 
     pub(super) fn testimony_for(&self, connection: &Connection) -> Testimony {
-        let peer_had = |records: &Generations| records.of_peer(node_id(connection));
+        let of_peer = |records: &Generations| records.of_peer(node_id(connection));
+        let is_at_rest = self.drbd.role != Role::Primary
+            && self.drbd.primary_peer().is_none()
+            && !self.is_given_up();
         Testimony {
-            peer_had: self.generations.and_then(peer_had),
-            arrived_with: self.arrival().map(|arrival| arrival.generation),
+            of_peer: self.generations.map(of_peer).unwrap_or_default(),
+            at_rest: (self.whole_disk().filter(|_| is_at_rest)).and_then(RootBlock::of),
+            arrival: self.arrival(),
             ..Testimony::of_state(&self.drbd, is_up_to_date(connection))
         }
     }
@@ -82,9 +94,18 @@ impl<'a> Evidence<'a> {
         role(connection.peer_role) == Role::Primary || (is_alone && !is_diskless(connection))
     }
 
-    /// Whether this replica is complete, as far as the local kernel knows.
+    /// Whether this replica is complete, as far as the local kernel knows. It may be a resync's source.
     pub(super) fn is_complete(&self, connection: &Connection) -> bool {
-        self.drbd.all_disks(Disk::UpToDate) && resync_is_over(connection)
+        use ReplicationState::{PausedSyncS, SyncSource, WFBitMapS};
+        let is_source =
+            |it: &PeerDevice| matches!(it.replication, WFBitMapS | SyncSource | PausedSyncS);
+        self.drbd.all_disks(Disk::UpToDate)
+            && all_volumes(connection, |it| is_steady(it) || is_source(it))
+    }
+
+    /// Whether this replica's data is meant to be replaced, even by an older one.
+    pub(super) fn is_given_up(&self) -> bool {
+        self.is_copied_in_full() || self.arrival().is_some_and(|it| it.is_discarded)
     }
 
     /// Whether this node still needs a statement of this peer.
@@ -101,8 +122,19 @@ impl<'a> Evidence<'a> {
     ///
     /// Errors of the state directory are ignored: the question then stays open, and is repeated.
     pub(super) fn accept(&self, connection: &Connection, said: &Testimony, resyncs: &[Marker]) {
-        if let Some((records, arrival)) = self.generations.zip(self.arrival()) {
-            if arrival.is_older || said.peer_had > Some(arrival.generation) {
+        if let Some((records, mut arrival)) = self.generations.zip(self.arrival()) {
+            let own = said.at_rest.and_then(|_| self.generation());
+            let mut missing = said
+                .at_rest
+                .filter(|root| own.is_some_and(|it| it < root.generation));
+            if let Some(root) = missing.take_if(|root| self.lacks_only_superblock(own, *root))
+                && own == Some(arrival.generation)
+            {
+                arrival.generation = root.generation;
+                let _ = records.update_arrival(|it| it.generation = root.generation);
+            }
+            let is_behind = missing.is_some() && self.is_complete(connection);
+            if arrival.is_older || is_behind || said.of_peer.exceeds(arrival) {
                 let _ = records.update_arrival(|arrival| arrival.is_older = true);
                 confirmed_policy::forget(&self.name);
                 return;
@@ -118,6 +150,11 @@ impl<'a> Evidence<'a> {
         if said.relies_on_peer && self.is_authority(connection) {
             resyncs.iter().for_each(Marker::remove);
         }
+    }
+
+    /// Whether this replica, of the generation `own`, has the blocks of the transaction that follows.
+    fn lacks_only_superblock(&self, own: Option<u64>, root: RootBlock) -> bool {
+        own == root.generation.checked_sub(1) && self.whole_disk().is_some_and(|it| root.is_on(it))
     }
 
     pub(super) fn markers(&self) -> Vec<Marker> {
@@ -146,7 +183,7 @@ impl<'a> Evidence<'a> {
                 .peer_device(store.volume)
                 .map(|it| it.out_of_sync().0);
             let size = store.statistics.size.0;
-            !resync_is_over(connection) && size > 0 && marked >= Some(size)
+            !self.is_complete(connection) && size > 0 && marked >= Some(size)
         };
         let connections = self.resource.connections.iter();
         let mut connected = connections.filter(|it| it.state == ConnectionState::Connected);
@@ -154,11 +191,16 @@ impl<'a> Evidence<'a> {
             .is_some_and(|store| connected.any(|it| covers(store, it)))
     }
 
-    /// The store's Btrfs generation, if its disk holds a consistent state.
-    pub(super) fn generation(&self) -> Option<u64> {
+    /// The store's backing device, if it holds a consistent state.
+    fn whole_disk(&self) -> Option<&'a Path> {
         use DiskState::{Consistent, Outdated, UpToDate};
         let is_whole = |it: &&Device| matches!(it.disk_state, Outdated | Consistent | UpToDate);
-        generation_on(self.store().filter(is_whole)?.backing_dev.as_ref()?)
+        self.store().filter(is_whole)?.backing_dev.as_deref()
+    }
+
+    /// The store's Btrfs generation, if its disk holds a consistent state.
+    pub(super) fn generation(&self) -> Option<u64> {
+        generation_on(self.whole_disk()?)
     }
 
     /// The node IDs of the disconnected peers that must have this replica's generation, which must
@@ -188,6 +230,15 @@ impl<'a> Evidence<'a> {
         peers.retain(|(_, uuid)| uuid.is_none_or(|it| it.0 & !1 == 0) && !self.drbd.asynchronous());
         peers.into_iter().map(|(node_id, _)| node_id).collect()
     }
+
+    /// The node IDs of the peers for whose fencing I/O is suspended.
+    pub(super) fn unfenced_peers(&self) -> Vec<u32> {
+        let is_unknown = |it: &PeerDevice| it.peer_disk_state == DiskState::DUnknown;
+        let connections = self.resource.connections.iter();
+        let unfenced = connections
+            .filter(|it| self.drbd.suspended_for_fencing && it.peer_devices.iter().any(is_unknown));
+        unfenced.map(node_id).collect()
+    }
 }
 
 pub(super) fn node_id(connection: &Connection) -> u32 {
@@ -204,13 +255,15 @@ pub(super) fn is_diskless(connection: &Connection) -> bool {
 }
 
 pub(super) fn resync_is_over(connection: &Connection) -> bool {
-    use ReplicationState::{Established, VerifyS, VerifyT};
-    all_volumes(connection, |v| {
-        matches!(v.replication, Established | VerifyS | VerifyT)
-    })
+    all_volumes(connection, is_steady)
 }
 
-fn all_volumes(connection: &Connection, holds: impl Fn(&drbd_nl::PeerDevice) -> bool) -> bool {
+fn is_steady(volume: &PeerDevice) -> bool {
+    use ReplicationState::{Established, VerifyS, VerifyT};
+    matches!(volume.replication, Established | VerifyS | VerifyT)
+}
+
+fn all_volumes(connection: &Connection, holds: impl Fn(&PeerDevice) -> bool) -> bool {
     let volumes = &connection.peer_devices;
     connection.state == ConnectionState::Connected
         && !volumes.is_empty()

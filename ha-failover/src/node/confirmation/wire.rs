@@ -83,7 +83,7 @@ impl Wire {
     /// The authentic messages that have arrived, each with its sender's node ID.
     pub(super) fn receive(&self) -> Vec<(u32, Message)> {
         let mut all = Vec::new();
-        let mut buffer = [0; 512];
+        let mut buffer = [0; 1024];
         for path in self.0.values() {
             for _ in 0..BATCH {
                 match path.socket.recv(&mut buffer) {
