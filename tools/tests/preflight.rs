@@ -328,6 +328,7 @@ fn status_does_not_wait_for_a_slow_fence_device(cluster: &Cluster) {
         "has not answered",
     );
     // The background check stores the answer, and later queries reuse it.
+    sh(cluster, "node2", "await '[ $(wc -l </run/calls) = 2 ]'");
     let cached = ": >/run/answer; await '! busybox pidof failover'; rm /run/calls; failover status; test ! -e /run/calls";
     sh(cluster, "node2", cached);
     sh(cluster, "node2", FENCE);
