@@ -63,7 +63,7 @@ pub(crate) fn arm(cluster: &Cluster, output: &Output) -> Result<u8> {
         disarmed: None,
         reason: None,
     });
-    output.say("automatic failover is enabled");
+    output.say("armed: automatic failover resumes when all nodes are up and in sync, which `failover status` shows");
     Ok(exit::DONE)
 }
 
