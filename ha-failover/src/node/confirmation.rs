@@ -80,7 +80,8 @@ pub(crate) fn run_exchange(
     open: impl Fn(&str) -> Option<Node>,
     ask: AskPeer<'_>,
 ) -> Result<()> {
-    let Some(mut exchange) = Exchange::about(object)? else {
+    let Some(mut exchange) = Exchange::about(object, |name| Some(open(name)?.generations()))?
+    else {
         return Ok(());
     };
     // The exchange itself needs no placement, which may be in another file.
@@ -201,6 +202,14 @@ impl Node {
         self.resource.has_data(&self.name) && self.tidy(start).unwrap_or(false)
     }
 
+    /// Starts the detached helper on a Secondary, unless it runs.
+    pub(super) fn ensure_exchange(&self) {
+        let is_secondary = || self.observed().is_ok_and(|drbd| drbd.role != Role::Primary);
+        if !PidFile::of_exchange(&self.resource.name).is_running() && is_secondary() {
+            self.start_exchange();
+        }
+    }
+
     /// Whether this node needs a statement of a peer that it could get now.
     fn has_question(&self) -> bool {
         let has_question = |evidence: &Evidence<'_>| {
@@ -267,7 +276,7 @@ impl Node {
     ) -> Performed<T> {
         self.verify_not_older(seen)?;
         if seen.role != Role::Primary {
-            self.record_peers_in_sync(seen);
+            self.record_peers_before_promotion(seen);
         }
         self.promoting(promote)
     }

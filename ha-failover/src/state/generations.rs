@@ -33,6 +33,8 @@ pub(crate) struct PeerGeneration {
     /// This node's generation when it lost a peer whose disk may have failed some time before. Nothing
     /// shows how far that disk got, so it counts as older if it is attached again.
     pub(crate) lost_at: u64,
+    /// This node's generation when it was first promoted without the peer, until the peer is UpToDate again.
+    pub(crate) alone_since: Option<u64>,
 }
 
 impl PeerGeneration {
@@ -40,6 +42,14 @@ impl PeerGeneration {
     pub(crate) fn exceeds(self, arrival: Arrival) -> bool {
         self.had > arrival.generation
             || (self.lost_at > arrival.generation && !arrival.has_stayed_attached)
+    }
+
+    /// Whether a replica that has arrived like this has transactions that this node lacks, because this
+    /// node has started from an image. A crashed Primary can be ahead by the superblock that was in flight.
+    pub(crate) fn is_passed_by(self, arrival: Arrival) -> bool {
+        let in_flight = 1 + u64::from(arrival.has_stayed_attached);
+        self.alone_since
+            .is_some_and(|since| self.had.max(since) + in_flight < arrival.generation)
     }
 }
 
@@ -137,6 +147,20 @@ impl Generations {
         self.update_peers(node_ids, |peer| peer.lost_at = generation)
     }
 
+    /// Records [`PeerGeneration::alone_since`], unless an earlier one still holds.
+    pub(crate) fn record_alone_since(&self, node_ids: &[u32], generation: u64) -> Result<()> {
+        self.update_peers(node_ids, |peer| {
+            peer.alone_since = peer.alone_since.or(Some(generation))
+        })
+    }
+
+    pub(crate) fn forget_alone_since(&self, node_id: u32) -> Result<()> {
+        match self.of_peer(node_id).alone_since {
+            Some(_) => self.update_peers(&[node_id], |peer| peer.alone_since = None),
+            None => Ok(()),
+        }
+    }
+
     fn update_peers(&self, node_ids: &[u32], change: impl Fn(&mut PeerGeneration)) -> Result<()> {
         let before = self.peers();
         let mut peers = before.clone();
@@ -191,7 +215,11 @@ mod tests {
 
     #[test]
     fn loss_of_a_peer_that_was_out_of_sync_counts_only_against_a_disk_that_was_detached() {
-        let known = PeerGeneration { had: 4, lost_at: 9 };
+        let known = PeerGeneration {
+            had: 4,
+            lost_at: 9,
+            alone_since: None,
+        };
         let exceeds = |generation, has_stayed_attached| {
             known.exceeds(Arrival {
                 generation,
@@ -201,5 +229,24 @@ mod tests {
         };
         assert!(exceeds(8, false) && exceeds(3, true));
         assert!(!exceeds(9, false) && !exceeds(4, true));
+    }
+
+    #[test]
+    fn only_a_replica_beyond_the_superblock_in_flight_has_passed_a_node_that_started_alone() {
+        let is_passed_by = |alone_since, generation, has_stayed_attached| {
+            let arrival = Arrival {
+                generation,
+                has_stayed_attached,
+                ..Arrival::default()
+            };
+            PeerGeneration {
+                alone_since,
+                ..PeerGeneration::default()
+            }
+            .is_passed_by(arrival)
+        };
+        assert!(is_passed_by(Some(7), 9, false) && is_passed_by(Some(7), 10, true));
+        assert!(!is_passed_by(Some(7), 8, false) && !is_passed_by(Some(7), 9, true));
+        assert!(!is_passed_by(None, 99, false));
     }
 }

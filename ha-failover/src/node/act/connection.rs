@@ -220,6 +220,8 @@ impl Node {
     }
 
     fn await_handshake(&self, deadline: Duration) -> Performed {
+        // The wait may be interrupted, and no handler runs if the peer connects later without a resync.
+        self.ensure_exchange();
         self.note_received_before_wait();
         // The step before started the connection, and it may have been refused at once.
         let begun = *self

@@ -130,7 +130,7 @@ impl Node {
         }
         self.consent(&seen, off, "any more")?;
         self.verify_attached_disk(&seen)?;
-        self.record_peers_in_sync(&seen);
+        self.record_peers_before_promotion(&seen);
         let ledger = self.ledger().map_err(|e| error(&e))?;
         let looks_ahead_afterwards =
             ledger.owner.as_ref() == Some(&self.name) && !seen.has_own_generation();

@@ -93,7 +93,11 @@ fn unreadable(error: drbd_nl::Error) -> Error {
 
 impl Exchange {
     /// Takes over the exchange for a minor or resource; `None` if the kernel does not have it.
-    pub(super) fn about(object: &str) -> Result<Option<Self>> {
+    /// `records` finds those of a resource that no command has brought up in this boot.
+    pub(super) fn about(
+        object: &str,
+        records: impl FnOnce(&str) -> Option<Generations>,
+    ) -> Result<Option<Self>> {
         let drbd = drbd_nl::Drbd::open().map_err(unreadable)?;
         let state = drbd.snapshot(OPERATION_DUMP_TIMEOUT).map_err(unreadable)?;
         let found = state.resources.iter().find_map(|resource| {
@@ -109,7 +113,7 @@ impl Exchange {
         PidFile::of_exchange(&name).claim()?;
         let now = Instant::now();
         let exchange = Exchange {
-            generations: Generations::find(&name),
+            generations: Generations::find(&name).or_else(|| records(&name)),
             drbd,
             resource: name,
             objects,
@@ -167,8 +171,8 @@ impl Exchange {
     }
 
     /// Records the generation that a resync is about to overwrite. If the source has returned with a
-    /// lower one, it was reverted while it was Primary, and this replica is recorded as ahead, so
-    /// that the handler refuses the resync. Returns whether the handler may go on.
+    /// lower one, or has started alone from one, it was reverted, and this replica is recorded as ahead,
+    /// so that the handler refuses the resync. Returns whether the handler may go on.
     fn look_before_resync(&mut self, evidence: &Evidence<'_>, login: Login<'_>) -> bool {
         confirmed_policy::forget(&self.resource);
         if evidence.is_copied_in_full() {
@@ -183,7 +187,7 @@ impl Exchange {
         // A disk that has stayed attached may only have missed the superblock that was in flight
         // when the link failed. After an attach, the exact generation is recorded already.
         let _ = records.record_arrival(generation.saturating_add(1), true);
-        if evidence.is_given_up() || evidence.drbd.primary_peer().is_some() {
+        if evidence.is_given_up() {
             return true;
         }
         let connections = evidence.resource.connections.iter();
@@ -197,12 +201,19 @@ impl Exchange {
             let Some(said) = said.or_else(|| login(evidence, source)) else {
                 return true;
             };
-            if let Some(arrival) = said.arrival.filter(|it| it.generation < generation) {
-                // Only the source can see whether it lacks more than the last superblock.
-                let is_undecided = !arrival.is_older && arrival.generation + 1 == generation;
-                if is_undecided && self.begun.elapsed() < VERDICT_TIMEOUT {
-                    return false;
-                }
+            let is_primary = role(source.peer_role) == Role::Primary;
+            let lower = said
+                .arrival
+                .filter(|it| !is_primary && it.generation < generation);
+            // Only the source can see whether it lacks more than the last superblock, and only while connected.
+            if lower.is_some_and(|it| !it.is_older) && self.begun.elapsed() < VERDICT_TIMEOUT {
+                return false;
+            }
+            if lower.is_some()
+                || evidence
+                    .arrival()
+                    .is_some_and(|it| said.of_peer.is_passed_by(it))
+            {
                 let guards = GuardFiles {
                     state_dir: records.state_dir.clone(),
                     drbd_names: self.objects.clone(),
@@ -241,6 +252,7 @@ impl Exchange {
         let resyncs: Vec<_> = of_kind(MarkerKind::Target).collect();
         self.note_following(&evidence, &resyncs);
         for connection in &resource.connections {
+            evidence.note_caught_up(connection);
             self.wire.open(&self.resource, connection);
             let from_peer = received.iter().filter(|(id, _)| *id == node_id(connection));
             for (_, message) in from_peer {

@@ -51,18 +51,30 @@ impl Node {
         });
     }
 
-    /// Before a promotion, records that the peers which are in sync have the present generation. A
-    /// thread writes the record, so that the service does not wait for the disk.
-    pub(in crate::node) fn record_peers_in_sync(&self, seen: &Drbd) {
+    /// Before a promotion, records that the peers which are in sync have the present generation, and that
+    /// an absent one has no later one. A thread writes the record, so that the service does not wait for
+    /// the disk.
+    pub(in crate::node) fn record_peers_before_promotion(&self, seen: &Drbd) {
         let has_consistent_disks = seen.volumes.values().all(|it| it.disk >= Disk::Consistent);
-        if !has_consistent_disks || seen.asynchronous() || self.generations().arrival().is_some() {
+        if !has_consistent_disks || seen.asynchronous() {
             return;
         }
+        let is_compared = self.generations().arrival().is_none();
+        // With more replicas, the absent one could catch up with another node unnoticed.
+        let absent = match Vec::from_iter(seen.copies())[..] {
+            [(name, peer)]
+                if !peer.connected() && self.conf.facts.protocol.as_deref() == Some("C") =>
+            {
+                vec![self.node_id(name)]
+            }
+            _ => Vec::new(),
+        };
         // The target of a resync is still to be compared with what it had before that.
         let is_source = |marker: &Marker| matches!(marker.kind, MarkerKind::Source(_));
         let has_unconfirmed_target = self.markers(seen).iter().any(is_source);
         let in_sync = seen.copies().filter(|(_, peer)| {
-            peer.volumes.values().all(|it| !it.lacks_generation)
+            is_compared
+                && peer.volumes.values().all(|it| !it.lacks_generation)
                 && (!peer.connected() || (peer.is_up_to_date() && !has_unconfirmed_target))
         });
         let Some(generation) = self.generation() else {
@@ -70,7 +82,10 @@ impl Node {
         };
         let peers: Vec<_> = in_sync.map(|(name, _)| self.node_id(name)).collect();
         let records = self.generations();
-        let record = move || drop(records.record_peers(&peers, generation));
+        let record = move || {
+            let _ = records.record_peers(&peers, generation);
+            let _ = records.record_alone_since(&absent, generation);
+        };
         let _ = threads::spawn("ha-generations", record);
     }
 

@@ -26,7 +26,7 @@ pub(crate) struct Testimony {
     /// It takes the peer for UpToDate, and would not go on unnoticed after losing it.
     relies_on_peer: bool,
     /// What it has recorded of the peer's generation.
-    of_peer: PeerGeneration,
+    pub(super) of_peer: PeerGeneration,
     /// The last transaction of its own replica, while no node is Primary. A replica that DRBD takes
     /// for complete must have that too.
     at_rest: Option<RootBlock>,
@@ -76,7 +76,13 @@ impl<'a> Evidence<'a> {
     }
 
     pub(super) fn testimony_for(&self, connection: &Connection) -> Testimony {
-        let of_peer = |records: &Generations| records.of_peer(node_id(connection));
+        let of_peer = |records: &Generations| {
+            let mut known = records.of_peer(node_id(connection));
+            known
+                .alone_since
+                .take_if(|_| self.note_caught_up(connection));
+            known
+        };
         let is_at_rest = self.drbd.role != Role::Primary
             && self.drbd.primary_peer().is_none()
             && !self.is_given_up();
@@ -86,6 +92,15 @@ impl<'a> Evidence<'a> {
             arrival: self.arrival(),
             ..Testimony::of_state(&self.drbd, is_up_to_date(connection))
         }
+    }
+
+    /// Returns whether this peer is UpToDate, and then forgets since when this node has served without it.
+    pub(super) fn note_caught_up(&self, connection: &Connection) -> bool {
+        let has_caught_up = is_up_to_date(connection) && resync_is_over(connection);
+        if let Some(records) = self.generations.filter(|_| has_caught_up) {
+            let _ = records.forget_alone_since(node_id(connection));
+        }
+        has_caught_up
     }
 
     /// Whether the word of this peer counts: it is the Primary, or there is none.
@@ -139,7 +154,9 @@ impl<'a> Evidence<'a> {
                 confirmed_policy::forget(&self.name);
                 return;
             }
-            if self.is_authority(connection) && self.is_complete(connection) {
+            // Until the peer has seen the end of the resync, it may be compared with this arrival again.
+            let is_settled = said.of_peer.alone_since.is_none();
+            if self.is_authority(connection) && self.is_complete(connection) && is_settled {
                 records.forget_arrival();
             }
         }
