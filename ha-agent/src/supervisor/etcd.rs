@@ -97,13 +97,14 @@ impl Engine for EtcdEngine {
             return service.step_down(cx, "the peer has taken over", true, None);
         }
         // An owner that has failed to bring DRBD up does not reconnect for twice the length of its
-        // lease. If the owner's replica is damaged, every new connection ends at once, and would
+        // lease. If a replica is damaged or unrelated, every new connection ends at once, and would
         // only restart the owner's wait for the peer's lease to expire.
         let own_lease_length = self
             .state_machine_record()
             .filter(|versioned| versioned.record.owner == self.setup.me)
             .map(|versioned| versioned.record.lease);
-        let waits_for_peer_lease_expiry = !service.is_primary
+        let has_not_started = !service.is_primary || self.phase == ServicePhase::Stopped;
+        let waits_for_peer_lease_expiry = has_not_started
             && (service.drbd_up_failed_at.zip(own_lease_length))
                 .is_some_and(|(failed_at, lease)| cx.now < failed_at + 2 * lease);
         // DRBD stops connecting when both ends were Primary, so the agent must reconnect it.
