@@ -2,11 +2,11 @@
 
 use std::cell::OnceCell;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 
 use crate::error::{Error, ErrorKind, Result};
 
@@ -22,13 +22,37 @@ pub(crate) fn progressed() {
     PROGRESSED.with(|flag| flag.get().map(|flag| flag.store(true, Ordering::Relaxed)));
 }
 
-/// Runs `call` on a thread, which is left behind if it blocks after `timeout`.
+/// The threads that were left behind, each with its object.
+static ABANDONED: Mutex<Vec<(String, JoinHandle<bool>)>> = Mutex::new(Vec::new());
+
+fn is_abandoned(object: &str) -> bool {
+    let mut threads = ABANDONED.lock().unwrap_or_else(PoisonError::into_inner);
+    threads.retain(|(_, thread)| !thread.is_finished());
+    threads.iter().any(|(other, _)| other == object)
+}
+
+/// Runs `call` on a thread, which is left behind if it blocks after `timeout`. Further calls on the same object wait
+/// for that thread, so that repeated attempts do not add threads.
 pub(crate) fn within<T: Send + 'static>(
     timeout: Duration,
     operation: &'static str,
     object: String,
     call: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
+    const SILENT: &str = "the file system did not answer before the deadline; its device is busy or has \
+                          suspended I/O, or it is frozen";
+    let begun = Instant::now();
+    while is_abandoned(&object) {
+        if begun.elapsed() >= timeout.max(GRACE) {
+            return Err(Error::message(
+                ErrorKind::TimedOut,
+                operation,
+                object,
+                SILENT,
+            ));
+        }
+        thread::sleep(Duration::from_millis(10));
+    }
     let (sender, receiver) = mpsc::channel();
     let progressed = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&progressed);
@@ -39,7 +63,7 @@ pub(crate) fn within<T: Send + 'static>(
             sender.send(call()).is_ok()
         })
         .map_err(|error| Error::io(operation, &object, error))?;
-    let mut answer = receiver.recv_timeout(timeout);
+    let mut answer = receiver.recv_timeout(timeout.saturating_sub(begun.elapsed()));
     progressed.store(true, Ordering::Relaxed);
     while matches!(answer, Err(RecvTimeoutError::Timeout))
         && progressed.swap(false, Ordering::Relaxed)
@@ -52,9 +76,14 @@ pub(crate) fn within<T: Send + 'static>(
             result
         }
         Err(RecvTimeoutError::Timeout) => {
-            let text = "the file system did not answer before the deadline; its device is busy or has \
-                        suspended I/O, or it is frozen";
-            Err(Error::message(ErrorKind::TimedOut, operation, object, text))
+            let mut threads = ABANDONED.lock().unwrap_or_else(PoisonError::into_inner);
+            threads.push((object.clone(), thread));
+            Err(Error::message(
+                ErrorKind::TimedOut,
+                operation,
+                object,
+                SILENT,
+            ))
         }
         Err(RecvTimeoutError::Disconnected) => {
             let text = "its thread panicked";
@@ -83,7 +112,7 @@ mod tests {
     #[test]
     fn a_call_that_makes_progress_is_not_abandoned() {
         let slow = || {
-            let begun = std::time::Instant::now();
+            let begun = Instant::now();
             while begun.elapsed() < GRACE * 3 / 2 {
                 progressed();
                 thread::sleep(Duration::from_millis(10));
@@ -91,5 +120,19 @@ mod tests {
             Ok(())
         };
         assert!(within(Duration::ZERO, "delete", String::new(), slow).is_ok());
+    }
+
+    #[test]
+    fn a_repeated_call_does_not_begin_while_the_abandoned_one_blocks() {
+        let (release, blocked) = mpsc::channel::<()>();
+        let attempt = |call: Box<dyn FnOnce() -> Result<()> + Send>, timeout| {
+            within(timeout, "delete", "frozen".to_owned(), call).map_err(|error| error.kind())
+        };
+        let hangs = Box::new(move || blocked.recv().or(Ok(())));
+        assert_eq!(attempt(hangs, Duration::ZERO), Err(ErrorKind::TimedOut));
+        let quick = || Box::new(|| Ok(()));
+        assert_eq!(attempt(quick(), Duration::ZERO), Err(ErrorKind::TimedOut));
+        drop(release);
+        assert_eq!(attempt(quick(), Duration::from_secs(60)), Ok(()));
     }
 }

@@ -17,7 +17,8 @@ use crate::deadline::{progressed, within, within_on};
 use crate::descriptor::{DIRECTORY, What, id_in, target, target_in, what_is};
 use crate::error::{Error, ErrorKind, MountedAt, Request, Result};
 use crate::filesystem::{filesystem_info, sync, wait_cleaned_since};
-use crate::mounts;
+use crate::mounts::{self, Mounts};
+use crate::quota::forget_group;
 use crate::roots::path_of_id;
 use crate::subvolume::{self, Subvolume};
 use crate::types::{SubvolId, check_name};
@@ -162,6 +163,7 @@ impl Deleted {
 /// It can miss namespaces of processes that the caller may not inspect, and a
 /// mount made at the same moment. `/proc` must be mounted. A caller in a chroot
 /// below the mount needs a `/proc` that shows a process outside of the chroot.
+/// The search grows with the number of processes; [`delete_many`] makes one for all names.
 ///
 /// Deletes exactly the subvolume that was checked, by its id, even if the name
 /// is exchanged meanwhile (by name before Linux 5.7).
@@ -202,11 +204,51 @@ pub fn delete(
     })
 }
 
+/// Deletes several subvolumes of the directory `parent`, with one search of the mount tables. The waiting that
+/// `options` request is done once, at the end.
+///
+/// # Errors
+///
+/// As [`delete`]. It stops at the first error.
+///
+/// # Privileges
+///
+/// As [`delete`].
+pub fn delete_many<N: AsRef<OsStr>>(
+    parent: impl AsFd,
+    names: impl IntoIterator<Item = N>,
+    options: &DeleteOptions,
+) -> Result<Vec<Deleted>> {
+    let parent = parent.as_fd();
+    let names = Vec::from_iter(names.into_iter().map(|name| name.as_ref().to_owned()));
+    let deletion = move |parent: BorrowedFd<'_>, options: &DeleteOptions| {
+        let (mut mounts, each) = (Mounts::default(), options.without_waiting());
+        let (mut done, mut ids) = (Vec::new(), Vec::new());
+        for name in &names {
+            let deleted = delete_checked(parent, name, &each, &mut mounts)
+                .map_err(|error| error.after_change_if(!ids.is_empty()))?;
+            ids.extend(deleted.id());
+            done.push(deleted);
+        }
+        wait(parent, &ids, options).map(|()| done)
+    };
+    options.bounded_on(parent, || target(parent), deletion)
+}
+
 /// [`delete`] on the calling thread.
 pub(crate) fn delete_in(
     parent: BorrowedFd<'_>,
     name: &OsStr,
     options: &DeleteOptions,
+) -> Result<Deleted> {
+    delete_checked(parent, name, options, &mut Mounts::default())
+}
+
+fn delete_checked(
+    parent: BorrowedFd<'_>,
+    name: &OsStr,
+    options: &DeleteOptions,
+    mounts: &mut Mounts,
 ) -> Result<Deleted> {
     let op = Request::Delete.op();
     let bytes = check_name(op, name)?;
@@ -229,7 +271,7 @@ pub(crate) fn delete_in(
     // Something else may be mounted on the name. Then this is not the subvolume
     // with this name in `parent`.
     let id = subvolume::containing(&child)?;
-    guard(parent, id, Some(child.as_fd()), options, &shown)?;
+    guard(parent, id, Some(child.as_fd()), options, mounts, &shown)?;
     let result = match uapi::snap_destroy_by_id(parent, id.get()) {
         // Before Linux 5.7, through an id-mapped mount, and with a path beyond PATH_MAX.
         Err(Errno::ENOTTY | Errno::EOPNOTSUPP | Errno::ENAMETOOLONG) => {
@@ -277,7 +319,7 @@ pub fn delete_by_id(fs: impl AsFd, id: SubvolId, options: &DeleteOptions) -> Res
     let fs = fs.as_fd();
     let deletion = move |fs: BorrowedFd<'_>, options: &DeleteOptions| {
         let shown = || id_in(id, fs);
-        guard(fs, id, None, options, &shown)?;
+        guard(fs, id, None, options, &mut Mounts::default(), &shown)?;
         let answer = uapi::snap_destroy_by_id(fs, id.get());
         finish(fs, id, answer, options, shown)
     };
@@ -302,7 +344,15 @@ impl Subvolume {
         let id = self.id()?;
         let name = target(self.as_fd());
         let shown = || name.clone();
-        guard(self.as_fd(), id, Some(self.as_fd()), options, &shown)?;
+        let mounts = &mut Mounts::default();
+        guard(
+            self.as_fd(),
+            id,
+            Some(self.as_fd()),
+            options,
+            mounts,
+            &shown,
+        )?;
         // The cleaner waits until the last descriptor of the subvolume is
         // closed, so the wait needs a descriptor of something else.
         let parent = openat(&self, "..", DIRECTORY, Mode::empty())
@@ -324,7 +374,7 @@ impl Subvolume {
 /// [`ErrorKind::NoProc`] if `/proc` does not tell.
 pub fn mounts_below(dir: impl AsFd) -> Result<Vec<MountedAt>> {
     let dir = dir.as_fd();
-    let found = mounts::path_below_top_level(dir).and_then(|path| mounts::of_subvolume(dir, &path));
+    let found = mounts::path_below_top_level(dir).and_then(|path| Mounts::default().of(dir, &path));
     found.map_err(|why| {
         Error::message(
             ErrorKind::NoProc,
@@ -341,6 +391,7 @@ pub(crate) fn guard(
     id: SubvolId,
     root: Option<BorrowedFd<'_>>,
     options: &DeleteOptions,
+    mounts: &mut Mounts,
     shown: &dyn Fn() -> String,
 ) -> Result<()> {
     if options.while_mounted {
@@ -371,7 +422,7 @@ pub(crate) fn guard(
     };
     // No such subvolume: the kernel's error is more precise.
     let Some(path) = path else { return Ok(()) };
-    let mounts = mounts::of_subvolume(fs, &path).map_err(blind)?;
+    let mounts = mounts.of(fs, &path).map_err(blind)?;
     if mounts.is_empty() {
         Ok(())
     } else {
@@ -391,10 +442,16 @@ fn finish(
         Err(Errno::ENOENT) if options.absent_is_success => Deleted::WasAbsent,
         answer => {
             Request::Delete.change(fs, shown, answer)?;
+            forget_group(fs, id);
             Deleted::Done(id)
         }
     };
     progressed();
+    wait(fs, &[id], options).map(|()| done)
+}
+
+/// Waits for deleted subvolumes as `options` request.
+fn wait(fs: BorrowedFd<'_>, ids: &[SubvolId], options: &DeleteOptions) -> Result<()> {
     let begun = Instant::now();
     let waited = match options.wait {
         Wait::Nothing => Ok(()),
@@ -403,8 +460,9 @@ fn finish(
             let timeout = options
                 .deadline
                 .map_or(timeout, |at| at.saturating_duration_since(begun));
-            sync(fs).and_then(|()| wait_cleaned_since(fs, id, begun, timeout))
+            let cleaned = |id: &SubvolId| wait_cleaned_since(fs, *id, begun, timeout);
+            sync(fs).and_then(|()| ids.iter().try_for_each(cleaned))
         }
     };
-    waited.map(|()| done).map_err(Error::after_change)
+    waited.map_err(Error::after_change)
 }

@@ -177,7 +177,9 @@ pub(crate) fn devices_between(fd: BorrowedFd<'_>, least: u64, most: u64) -> Resu
         devices.push(Device {
             id: args.devid,
             uuid: Uuid::from_bytes(args.uuid),
-            path: (!path.is_empty()).then(|| PathBuf::from(OsStr::from_bytes(path))),
+            // Newer kernels report a missing device by these words.
+            path: (!matches!(path, b"" | b"<missing disk>"))
+                .then(|| PathBuf::from(OsStr::from_bytes(path))),
             total: Bytes(args.total_bytes),
             allocated: Bytes(args.bytes_used),
         });
@@ -364,9 +366,12 @@ impl Space {
     }
 
     /// Used bytes of the emergency reserve: more than zero means that metadata
-    /// is almost full.
+    /// is almost full. It is zero while there is room to refill the reserve, from which routine work borrows too.
     #[must_use]
     pub fn reserve_used(&self) -> Bytes {
+        if !self.metadata_nearly_full() {
+            return Bytes(0);
+        }
         let reserve = |group: &&SpaceGroup| group.kind == BlockGroupKind::GlobalReserve;
         Bytes(
             self.groups

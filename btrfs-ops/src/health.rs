@@ -33,6 +33,10 @@ pub enum Alarm {
     /// Less than this is unallocated, and the space allocated for metadata is
     /// nearly full.
     MetadataNearlyFull(Bytes),
+    /// The quota figures are inconsistent and no rescan runs, so limits may not hold (Linux 6.1).
+    /// [`wait_quota_rescan`](crate::wait_quota_rescan) repairs that. Without `CAP_SYS_ADMIN`, the first rescan after
+    /// quotas are turned on counts as well.
+    QuotasInconsistent,
 }
 
 /// The result of one check.
@@ -56,7 +60,7 @@ pub struct Health {
 
 /// Checks a mounted file system repeatedly. Keeps nothing open between two
 /// checks, so that it can be unmounted, and starts no program. A check with one
-/// device takes ten system calls.
+/// device takes eleven system calls, and two more with quotas.
 ///
 /// # Examples
 ///
@@ -132,7 +136,8 @@ impl HealthProbe {
         }
         let devices = devices_between(fd.as_fd(), 1, info.max_id)?;
         let counters = stats_of(fd.as_fd(), &devices)?;
-        if (counters.len() as u64) < info.num_devices {
+        // The kernel keeps the counters of a missing device.
+        if devices.iter().any(|device| device.path.is_none()) {
             alarms.push(Alarm::DeviceMissing);
         }
         let sum = |stats: &DeviceStats| {
@@ -165,10 +170,15 @@ impl HealthProbe {
         if space.metadata_nearly_full() {
             alarms.push(Alarm::MetadataNearlyFull(space.unallocated));
         }
+        let sysfs = |name| read_short(&format!("/sys/fs/btrfs/{}/{name}", self.fsid));
+        if sysfs("qgroups/inconsistent").is_some_and(|flag| flag == "1")
+            && uapi::quota_rescan_running(fd.as_fd()) != Ok(true)
+        {
+            alarms.push(Alarm::QuotasInconsistent);
+        }
         // Linux 5.10.
         let exclusive_operation =
-            read_short(&format!("/sys/fs/btrfs/{}/exclusive_operation", self.fsid))
-                .filter(|name| !name.is_empty() && name != "none");
+            sysfs("exclusive_operation").filter(|name| !name.is_empty() && name != "none");
         Ok(Health {
             alarms,
             read_only,

@@ -21,7 +21,7 @@
 //! |---|---|
 //! | create, snapshot, inspect | [`Subvolume`], [`SubvolumeInfo`], [`info()`], [`is_subvolume`] |
 //! | list | [`list()`] (all at once), [`subvolumes`] (one by one), [`SubvolumeTree`] (indexed), [`by_id`] |
-//! | delete | [`delete()`], [`delete_by_id`], [`delete_nested`], [`DeleteOptions`], [`wait_cleaned`] |
+//! | delete | [`delete()`], [`delete_by_id`], [`delete_many`], [`delete_nested`], [`remove_tree`], [`DeleteOptions`], [`wait_cleaned`] |
 //! | roll back atomically | [`exchange`] |
 //! | snapshot several subvolumes | [`snapshot_group`], [`Freeze`], [`Subvolume::snapshot_nested`] |
 //! | send | [`Subvolume::send`], [`SendOptions`], [`incremental()`], [`Progress`] |
@@ -29,7 +29,7 @@
 //! | prune snapshots | [`retention`] |
 //! | monitor | [`HealthProbe`], [`space`], [`devices`], [`device_stats`], [`filesystem_info`] |
 //! | maintain | [`resize()`], [`scrub`], [`balance`], [`block_use`], [`sync`], [`label`], [`default_subvolume`] |
-//! | quotas | [`enable_quotas`], [`qgroups`], [`limit_qgroup`], [`assign_qgroup`] |
+//! | quotas | [`enable_quotas`], [`qgroups`], [`limit_qgroup`], [`assign_qgroup`], [`wait_quota_rescan`], [`Quotas`] |
 //! | errors | [`Error`], [`ErrorKind`], [`Error::may_have_taken_effect`] |
 //!
 //! # From btrfs-progs
@@ -40,7 +40,7 @@
 //! |---|---|
 //! | `subvolume create`, `snapshot`, `show` | [`Subvolume::create`], [`Subvolume::snapshot`], [`Subvolume::info`] |
 //! | `subvolume list` | [`subvolumes`], [`list()`], [`SubvolumeTree`] |
-//! | `subvolume delete`, `sync` | [`delete()`], [`delete_by_id`], [`delete_nested`], [`wait_cleaned`] |
+//! | `subvolume delete`, `sync` | [`delete()`], [`delete_by_id`], [`delete_many`], [`delete_nested`], [`wait_cleaned`] |
 //! | `subvolume get-default`, `set-default` | [`default_subvolume`], [`set_default_subvolume`] |
 //! | `property set ro` | [`Subvolume::make_read_only`], [`Subvolume::make_writable`] |
 //! | `send`, `send -p`, `receive` | [`Subvolume::send`], [`incremental()`], [`receive()`] |
@@ -50,7 +50,7 @@
 //! | `device stats` | [`device_stats`] |
 //! | `scrub start`, `status`, `cancel` | [`scrub_all`], [`scrub`], [`scrub_status`], [`scrub_cancel`] |
 //! | `balance start`, `status`, `pause`, `resume`, `cancel` | [`balance`], [`balance_status`], [`balance_pause`], [`balance_resume`], [`balance_cancel`] |
-//! | `quota enable`, `disable`, `rescan` | [`enable_quotas`], [`disable_quotas`], [`rescan_quotas`] |
+//! | `quota enable`, `disable`, `rescan` | [`enable_quotas`], [`disable_quotas`], [`rescan_quotas`], [`wait_quota_rescan`] |
 //! | `qgroup show`, `create`, `destroy`, `assign`, `limit` | [`qgroups`], [`create_qgroup`], [`remove_qgroup`], [`assign_qgroup`], [`limit_qgroup`] |
 //! | `inspect-internal rootid`, `subvolid-resolve`, `inode-resolve`, `logical-resolve` | [`subvolume_id`], [`by_id`], [`Subvolume::inode_path`], [`block_use`] |
 //!
@@ -69,7 +69,7 @@
 //!
 //! The kernel has no timeouts for these requests, so any call can wait for as
 //! long as the device suspends I/O, as DRBD does during fencing. Only
-//! [`wait_cleaned`] and deletions with [`DeleteOptions::cleaned`] take a timeout, and keep it in that case too.
+//! [`wait_cleaned`], [`wait_quota_rescan`] and deletions with [`DeleteOptions::cleaned`] take a timeout, and keep it in that case too.
 //! In async code, use `spawn_blocking`.
 //!
 //! # What this crate does not do
@@ -103,6 +103,7 @@ mod maintain;
 mod mounts;
 mod nested;
 mod progress;
+mod quota;
 mod receive;
 mod resize;
 pub mod retention;
@@ -116,12 +117,13 @@ mod text;
 mod tree;
 mod types;
 mod uapi;
-mod unlimited;
 mod walk;
 
 pub use blocks::{BlockUse, DeviceMap, Extent, FileRef, block_use, block_users, extents};
 pub use content::{Content, InodeItem};
-pub use delete::{DeleteOptions, Deleted, delete, delete_by_id, delete_path, mounts_below};
+pub use delete::{
+    DeleteOptions, Deleted, delete, delete_by_id, delete_many, delete_path, mounts_below,
+};
 pub use error::{Error, ErrorKind, MountedAt, Result};
 pub use filesystem::{
     BlockGroupKind, Device, DeviceStats, FilesystemInfo, Profile, Space, SpaceGroup, device_stats,
@@ -136,14 +138,17 @@ pub use list::list_by_walking;
 pub use list::{IdState, by_id, list};
 pub use listing::{Listed, Listing, Method, Scope, Unreachable};
 pub use maintain::{
-    BalanceFilter, BalanceStatus, Qgroup, ScrubCounters, assign_qgroup, balance, balance_cancel,
-    balance_pause, balance_resume, balance_status, create_qgroup, default_subvolume,
-    disable_quotas, enable_quotas, limit_qgroup, qgroup_members, qgroups, quota_rescan_runs,
-    remove_qgroup, rescan_quotas, scrub, scrub_all, scrub_cancel, scrub_from, scrub_range,
-    scrub_status, set_default_subvolume,
+    BalanceFilter, BalanceStatus, ScrubCounters, balance, balance_cancel, balance_pause,
+    balance_resume, balance_status, default_subvolume, scrub, scrub_all, scrub_cancel, scrub_from,
+    scrub_range, scrub_status, set_default_subvolume,
 };
-pub use nested::{NestedSnapshot, delete_nested, delete_nested_path, exchange};
+pub use nested::{NestedSnapshot, delete_nested, delete_nested_path, exchange, remove_tree};
 pub use progress::Progress;
+pub use quota::{
+    Accounting, Qgroup, Quota, Quotas, assign_qgroup, create_qgroup, disable_quotas, enable_quotas,
+    limit_qgroup, qgroup_members, qgroups, quota_rescan_runs, remove_qgroup, rescan_quotas,
+    wait_quota_rescan,
+};
 pub use receive::{
     Partial, ReceiveOptions, Received, ReceivedOnto, ReceivedSubvolume, origin, partial_receives,
     receive, remove_partial_receives,

@@ -13,10 +13,11 @@ use std::fs;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bounded_read::Limit;
+use rustix::fs::{AtFlags, StatxFlags, statx};
+use rustix::io::Errno;
 
 use crate::error::MountedAt;
 
@@ -115,55 +116,51 @@ fn unread(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Blind {
 /// A mount table and one process that uses it.
 struct Table {
     pid: u32,
-    own: bool,
-    rows: Vec<Row>,
+    text: Vec<u8>,
 }
 
 /// The mount tables that can be seen, the caller's first. A table shows what is
-/// below the root directory of its process, so there is one for each mount
-/// namespace and root directory.
+/// below the root directory of its process, so there is one for each root directory in each mount.
 ///
 /// Skips processes that end meanwhile, or that the caller may not inspect.
 fn tables() -> Seen<Vec<Table>> {
     const OWN: &str = "/proc/self/mountinfo";
-    const NAMESPACE: &str = "/proc/self/ns/mnt";
-    let rows = parse(&bounded_read::read(OWN, Limit::KERNEL).map_err(unread(OWN))?);
     let mut tables = vec![Table {
         pid: std::process::id(),
-        own: true,
-        rows,
+        text: bounded_read::read(OWN, Limit::KERNEL).map_err(unread(OWN))?,
     }];
-    let own = fs::read_link(NAMESPACE).map_err(unread(NAMESPACE))?;
-    // For each process, "/" is its own root directory.
-    let root = |path: &Path| {
-        let root = fs::metadata(path.join("root"));
-        root.ok().map(|root| (root.dev(), root.ino()))
+    let proc = fs::File::open("/proc").map_err(unread("/proc"))?;
+    // A mount is in one namespace only. Before Linux 5.8 its id is not reported, and each process counts.
+    let view = |process: &dyn fmt::Display| {
+        let (path, wanted) = (
+            format!("{process}/root"),
+            StatxFlags::MNT_ID | StatxFlags::INO,
+        );
+        let root = statx(&proc, path, AtFlags::STATX_DONT_SYNC, wanted)?;
+        let has_id = root.stx_mask & StatxFlags::MNT_ID.bits() != 0;
+        rustix::io::Result::Ok(has_id.then_some((
+            root.stx_mnt_id,
+            root.stx_dev_minor,
+            root.stx_ino,
+        )))
     };
-    let mut seen = HashSet::from([(own.clone(), root(Path::new("/proc/self")))]);
+    let mut seen: HashSet<_> = view(&"self").into_iter().flatten().collect();
     for entry in fs::read_dir("/proc").map_err(unread("/proc"))? {
-        let entry = entry.map_err(unread("/proc"))?;
-        let Some(pid) = entry
-            .file_name()
-            .to_str()
-            .and_then(|name| name.parse::<u32>().ok())
-        else {
+        let name = entry.map_err(unread("/proc"))?.file_name();
+        let Some(pid) = name.to_str().and_then(|name| name.parse::<u32>().ok()) else {
             continue;
         };
-        let process = entry.path();
-        let Ok(namespace) = fs::read_link(process.join("ns/mnt")) else {
-            continue;
+        let view = match view(&pid) {
+            Err(Errno::NOENT | Errno::SRCH | Errno::ACCESS | Errno::PERM) => continue,
+            Ok(Some(view)) if seen.contains(&view) => continue,
+            view => view.ok().flatten(),
         };
-        let view = (namespace, root(&process));
-        if seen.contains(&view) {
-            continue;
-        }
-        if let Ok(table) = bounded_read::read(process.join("mountinfo"), Limit::KERNEL) {
-            tables.push(Table {
-                pid,
-                own: view.0 == own,
-                rows: parse(&table),
-            });
-            seen.insert(view);
+        // A process whose root is in another namespace has an empty table.
+        if let Ok(text) = bounded_read::read(format!("/proc/{pid}/mountinfo"), Limit::KERNEL)
+            && !text.is_empty()
+        {
+            tables.push(Table { pid, text });
+            seen.extend(view);
         }
     }
     Ok(tables)
@@ -192,29 +189,45 @@ pub(crate) fn path_below_top_level(fd: BorrowedFd<'_>) -> Seen<PathBuf> {
     Ok(row.root.join(rest.map_err(|_| Blind::NotInTables)?))
 }
 
-/// The mounts of the file system of `fd` that contain `path` (below the top
-/// level) or a directory inside it.
-pub(crate) fn of_subvolume(fd: BorrowedFd<'_>, path: &Path) -> Seen<Vec<MountedAt>> {
-    let id = mount_id(fd)?;
-    let tables = tables()?;
+/// The mounts of one file system in all tables. They are read at the first question.
+#[derive(Default)]
+pub(crate) struct Mounts(Option<Vec<(u32, Row)>>);
+
+impl Mounts {
+    /// The mounts of the file system of `fd` that contain `path` (below the top
+    /// level) or a directory inside it.
+    pub(crate) fn of(&mut self, fd: BorrowedFd<'_>, path: &Path) -> Seen<Vec<MountedAt>> {
+        let rows = match &mut self.0 {
+            Some(rows) => rows,
+            unread => unread.insert(of_file_system(fd)?),
+        };
+        let (path, mut seen) = (Path::new("/").join(path), HashSet::new());
+        let namespace =
+            |process: &dyn fmt::Display| fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
+        let found = rows
+            .iter()
+            .filter(|(_, row)| row.root.starts_with(&path) && seen.insert(row.mount_id))
+            .map(|(pid, row)| MountedAt {
+                mount_point: row.mount_point.clone(),
+                pid: *pid,
+                own_namespace: *pid == std::process::id() || namespace(pid) == namespace(&"self"),
+            });
+        Ok(found.collect())
+    }
+}
+
+/// The rows of the file system of `fd`, each with a process that sees it.
+fn of_file_system(fd: BorrowedFd<'_>) -> Seen<Vec<(u32, Row)>> {
+    let (id, tables) = (mount_id(fd)?, tables()?);
     // Mount ids are unique in the kernel, so they are the same in all tables.
-    let mut rows = tables.iter().flat_map(|table| &table.rows);
-    let device = rows
-        .find(|row| row.mount_id == id)
-        .map(|row| row.device.clone())
-        .ok_or(Blind::NotInTables)?;
-    let path = Path::new("/").join(path);
-    let (mut found, mut seen) = (Vec::new(), HashSet::new());
-    for table in &tables {
-        for row in table.rows.iter().filter(|row| row.device == device) {
-            if row.root.starts_with(&path) && seen.insert(row.mount_id) {
-                found.push(MountedAt {
-                    mount_point: row.mount_point.clone(),
-                    pid: table.pid,
-                    own_namespace: table.own,
-                });
-            }
-        }
+    let mut rows = tables.iter().flat_map(|table| parse(&table.text));
+    let own = rows.find(|row| row.mount_id == id);
+    let device = own.ok_or(Blind::NotInTables)?.device;
+    let is_ours = |line: &&[u8]| line.split(|&b| b == b' ').nth(2) == Some(&device[..]);
+    let mut found = Vec::new();
+    for Table { pid, text } in &tables {
+        let lines = text.split(|&b| b == b'\n').filter(is_ours);
+        found.extend(lines.filter_map(parse_line).map(|row| (*pid, row)));
     }
     Ok(found)
 }

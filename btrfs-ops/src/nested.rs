@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use confined_fs::Dir;
@@ -12,16 +13,17 @@ use nix::sys::stat::Mode;
 
 use crate::call::changed;
 use crate::delete::{DeleteOptions, Deleted, delete_in, guard};
-use crate::descriptor::{DIRECTORY, target, target_in};
+use crate::descriptor::{DIRECTORY, is_btrfs, target, target_in};
 use crate::error::{Error, ErrorKind, Request, Result};
 use crate::filesystem::filesystem_info;
 use crate::info::Access;
 use crate::list::list;
 use crate::listing::{Listed, Scope};
+use crate::mounts::Mounts;
+use crate::quota::Unlimited;
 use crate::subvolume::{ReceivedUuid, Subvolume, containing, split};
 use crate::types::QgroupId;
 use crate::types::{Generation, SubvolId, check_name};
-use crate::unlimited::Unlimited;
 
 /// The result of [`Subvolume::snapshot_nested`].
 #[derive(Debug)]
@@ -281,7 +283,15 @@ fn delete_all(
         nested.sort_by_key(|listed| Reverse(listed.path.components().count()));
         if !nested.is_empty() {
             let shown = || target_in(parent, name);
-            guard(parent, top.id()?, Some(top.as_fd()), options, &shown)?;
+            let mounts = &mut Mounts::default();
+            guard(
+                parent,
+                top.id()?,
+                Some(top.as_fd()),
+                options,
+                mounts,
+                &shown,
+            )?;
         }
         let each = options.without_waiting().even_while_mounted();
         let root = confined(op, top.as_fd())?;
@@ -332,6 +342,40 @@ pub fn delete_nested_path(
         let (parent, name) = split(Request::Delete.op(), &path)?;
         delete_nested_in(parent.as_fd(), name, options)
     })
+}
+
+/// Deletes `name` in the directory `parent` with everything in it: subvolumes, read-only or not, and immutable files.
+/// It follows no link, works on any file system, and succeeds if `name` does not exist.
+///
+/// # Errors
+///
+/// As [`delete_nested`], with the name of what cannot be deleted; [`ErrorKind::Busy`] at a mount point.
+///
+/// # Privileges
+///
+/// As [`delete`](crate::delete) for each subvolume.
+pub fn remove_tree(parent: impl AsFd, name: impl AsRef<OsStr>) -> Result<()> {
+    /// Takes both types of error, which the public one does not.
+    struct Failure(Error);
+    impl From<confined_fs::Error> for Failure {
+        fn from(error: confined_fs::Error) -> Self {
+            Self(Error::confined(Request::Delete.op(), &error))
+        }
+    }
+    let (op, name, mut begun) = (Request::Delete.op(), name.as_ref(), false);
+    check_name(op, name)?;
+    let removed = confined(op, parent.as_fd())?.remove_tree(name, |entry| {
+        let is_root = entry.inode.metadata().ino() == crate::uapi::FIRST_FREE_OBJECTID
+            && is_btrfs(entry.parent.as_fd()) == Some(true);
+        let (parent, options) = (entry.parent.as_fd(), DeleteOptions::new());
+        // The second way lists all subvolumes of the file system.
+        if is_root && delete_in(parent, entry.name, &options).is_err() {
+            delete_nested_in(parent, entry.name, &options).map_err(Failure)?;
+        }
+        begun = true;
+        Ok(is_root)
+    });
+    removed.map_err(|Failure(error)| error.after_change_if(begun))
 }
 
 /// Deletes a subvolume that may be immutable, or be in an immutable directory.

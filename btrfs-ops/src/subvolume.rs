@@ -16,6 +16,7 @@ use nix::sys::stat::Mode;
 use crate::descriptor::{DIRECTORY, What, target, target_in, what_is};
 use crate::error::{Error, ErrorKind, Request, Result};
 use crate::info::{Access, SubvolumeInfo};
+use crate::quota::resume_accounting;
 use crate::types::{QgroupId, SubvolId, check_name};
 use crate::uapi;
 
@@ -236,9 +237,11 @@ impl Subvolume {
 
     /// Takes a snapshot like [`snapshot`](Self::snapshot), which is a member of
     /// these qgroups from the beginning, in addition to its own; see
-    /// [`create_in_qgroups`](Self::create_in_qgroups). The usage of a group
-    /// with a new snapshot is wrong, and its limits do not apply, until
-    /// [`rescan_quotas`](crate::rescan_quotas).
+    /// [`create_in_qgroups`](Self::create_in_qgroups).
+    ///
+    /// That can stop the kernel's accounting for the whole file system, so a rescan is begun; see
+    /// [`wait_quota_rescan`](crate::wait_quota_rescan). Without `CAP_SYS_ADMIN` it is not, and no limit holds until
+    /// the administrator's rescan.
     ///
     /// # Errors
     ///
@@ -257,6 +260,9 @@ impl Subvolume {
         let answer = uapi::snap_create(parent, self.as_fd(), bytes, read_only, &raw(qgroups));
         let both = || format!("{} as {}", target(self.as_fd()), target_in(parent, name));
         Request::Snapshot.change(parent, both, answer)?;
+        if !qgroups.is_empty() {
+            resume_accounting(parent).map_err(Error::after_change)?;
+        }
         open_new(Request::Snapshot, parent, name).map_err(Error::after_change)
     }
 

@@ -17,6 +17,8 @@ use crate::metadata::{Flags, Owner, Time};
 
 /// `XATTR_SIZE_MAX` and `XATTR_LIST_MAX`, linux/limits.h.
 const XATTR_MAX: usize = 1 << 16;
+/// The property in which Btrfs keeps a file's compression algorithm.
+const COMPRESSION: &str = "btrfs.compression";
 
 /// A file of any type. A device or named pipe is never opened, and a symbolic link is never followed.
 #[derive(Debug)]
@@ -179,7 +181,15 @@ impl Inode {
         let others = old.bits() & !Flags::from_bits(u32::MAX).bits();
         match IFlags::from_bits_retain(others | flags.bits()) {
             new if new == old => Ok(()),
-            new => fs::ioctl_setflags(&file, new).at(&self.path),
+            new => {
+                // With the flag `c`, Btrfs resets the property to the algorithm of the mount. A locked file refuses
+                // its repair.
+                let algorithm = (new.contains(IFlags::COMPRESSED) && flags == flags.unlocked())
+                    .then(|| sized(|value| fs::fgetxattr(&file, COMPRESSION, value)).ok());
+                fs::ioctl_setflags(&file, new).at(&self.path)?;
+                (algorithm.flatten())
+                    .map_or(Ok(()), |algorithm| self.set_xattr(COMPRESSION, &algorithm))
+            }
         }
     }
 

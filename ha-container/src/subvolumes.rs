@@ -1,12 +1,10 @@
 //! What a Btrfs snapshot or stream does not carry over from a subvolume, and the deletion of trees with subvolumes.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
 use std::io::ErrorKind;
-use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 
-use btrfs_ops::{Access, DeleteOptions, QgroupId, Scope, SubvolId, Subvolume};
+use btrfs_ops::{Access, Scope, Subvolume};
+pub use btrfs_ops::{Quota, Quotas, remove_tree};
 use confined_fs::{Dir, Inode, Loss};
 use serde::{Deserialize, Serialize};
 
@@ -15,72 +13,6 @@ use crate::error::Result;
 
 /// The inode number of every subvolume's root directory.
 const ROOT_INODE: u64 = 256;
-
-/// The quota settings of a subvolume. The field names are a stored format.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Quota {
-    groups: Vec<QgroupId>,
-    max_referenced: Option<btrfs_ops::Bytes>,
-    max_exclusive: Option<btrfs_ops::Bytes>,
-}
-
-impl Quota {
-    /// Removes these limits from a snapshot that has inherited them, so that it can be changed until [`seal`].
-    ///
-    /// # Errors
-    ///
-    /// If its ID cannot be read.
-    pub fn lift(&self, copy: &Subvolume) -> Result<()> {
-        if !self.is_none() {
-            // It fails without quotas.
-            let _ = btrfs_ops::limit_qgroup(copy, copy.id()?.into(), None, None);
-        }
-        Ok(())
-    }
-
-    /// Whether it has neither a limit nor a group.
-    #[must_use]
-    pub fn is_none(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
-/// The quota settings of a file system at one moment.
-#[derive(Debug, Default)]
-pub struct Quotas {
-    /// Empty if quotas are off.
-    all: BTreeMap<QgroupId, Quota>,
-}
-
-impl Quotas {
-    /// Reads those of the file system of `fs`.
-    ///
-    /// # Errors
-    ///
-    /// If it is not Btrfs, or the caller is not root.
-    pub fn read(fs: impl AsFd) -> Result<Self> {
-        let mut all = BTreeMap::new();
-        for group in btrfs_ops::qgroups(&fs)?.unwrap_or_default() {
-            let quota = Quota {
-                groups: Vec::new(),
-                max_referenced: group.max_referenced,
-                max_exclusive: group.max_exclusive,
-            };
-            all.insert(group.id, quota);
-        }
-        for (member, group) in btrfs_ops::qgroup_members(&fs)? {
-            all.entry(member).or_default().groups.push(group);
-        }
-        Ok(Self { all })
-    }
-
-    /// Those of one subvolume.
-    #[must_use]
-    pub fn of(&self, id: SubvolId) -> Quota {
-        self.all.get(&id.into()).cloned().unwrap_or_default()
-    }
-}
 
 /// The settings of a root file system or of a subvolume in it. The field names are a stored format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,7 +65,7 @@ pub enum Origin {
 /// If a subvolume cannot be opened or made read-only.
 pub fn seal(root: &Dir, all: &[Properties], origin: Origin) -> Result<Vec<Loss>> {
     let quotas = Quotas::read(root)?;
-    let (mut lost, mut has_joined) = (Vec::new(), false);
+    let mut lost = Vec::new();
     for Properties {
         path,
         read_only,
@@ -151,29 +83,20 @@ pub fn seal(root: &Dir, all: &[Properties], origin: Origin) -> Result<Vec<Loss>>
             subvolume.make_read_only()?;
         }
         let id = subvolume.id()?;
-        let present = quotas.of(id);
         let mut lose =
             |what: String| lost.push(Loss::new(std::path::Path::new("/").join(path.path()), what));
-        let limits = |quota: &Quota| (quota.max_referenced, quota.max_exclusive);
-        if limits(quota) != limits(&present)
-            && btrfs_ops::limit_qgroup(root, id.into(), quota.max_referenced, quota.max_exclusive)
-                .is_err()
-        {
+        let mut wanted = quota.clone();
+        wanted.groups.clear();
+        if quotas.apply(root, id, &wanted).is_err() {
             lose("its quota limit; enable quotas and set it again".to_owned());
         }
-        let present: BTreeSet<_> = present.groups.into_iter().collect();
+        let present = quotas.of(id).groups;
         for &group in quota.groups.iter().filter(|group| !present.contains(group)) {
-            match origin == Origin::SameFileSystem
-                && btrfs_ops::assign_qgroup(root, id.into(), group, true).is_ok()
-            {
-                true => has_joined = true,
-                false => lose(format!("its membership in quota group {group}")),
+            wanted.groups = vec![group];
+            if origin == Origin::Other || quotas.apply(root, id, &wanted).is_err() {
+                lose(format!("its membership in quota group {group}"));
             }
         }
-    }
-    if has_joined {
-        // A group's usage is wrong until then. It is refused while another rescan runs, and with simple quotas.
-        let _ = btrfs_ops::rescan_quotas(root);
     }
     Ok(lost)
 }
@@ -183,24 +106,6 @@ pub fn seal(root: &Dir, all: &[Properties], origin: Origin) -> Result<Vec<Loss>>
 pub fn as_subvolume(inode: &Inode) -> Option<Subvolume> {
     let is_root = inode.metadata().is_dir() && inode.metadata().ino() == ROOT_INODE;
     Subvolume::from_fd(is_root.then(|| inode.open_dir())?.ok()?.into()).ok()
-}
-
-/// Deletes `name` in `parent` with everything in it: subvolumes, read-only or not, and immutable files. It need not exist.
-///
-/// # Errors
-///
-/// With the name of what cannot be deleted, such as a mount point or a subvolume that is mounted elsewhere.
-pub fn remove_tree(parent: &Dir, name: impl AsRef<OsStr>) -> Result<()> {
-    parent.remove_tree(name, |entry| {
-        if as_subvolume(entry.inode).is_none() {
-            return Ok(false);
-        }
-        // The second way lists all subvolumes of the file system.
-        if btrfs_ops::delete(entry.parent, entry.name, &DeleteOptions::new()).is_err() {
-            btrfs_ops::delete_nested(entry.parent, entry.name, &DeleteOptions::new())?;
-        }
-        Ok(true)
-    })
 }
 
 /// Waits until Btrfs has freed the space of the subvolumes that were deleted, for at most `timeout` in all.

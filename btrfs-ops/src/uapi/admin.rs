@@ -38,9 +38,13 @@ pub(crate) const QUOTA_CTL_DISABLE: u64 = 2;
 pub(crate) const QUOTA_CTL_ENABLE_SIMPLE: u64 = 4;
 /// `BTRFS_QUOTA_TREE_OBJECTID` and the types of its items.
 pub(crate) const QUOTA_TREE_OBJECTID: u64 = 8;
+pub(crate) const QGROUP_STATUS_KEY: u32 = 240;
 pub(crate) const QGROUP_INFO_KEY: u32 = 242;
 pub(crate) const QGROUP_LIMIT_KEY: u32 = 244;
 pub(crate) const QGROUP_RELATION_KEY: u32 = 246;
+/// `BTRFS_QGROUP_STATUS_FLAG_RESCAN`, `_INCONSISTENT`.
+pub(crate) const QGROUP_STATUS_RESCAN: u64 = 1 << 1;
+pub(crate) const QGROUP_STATUS_INCONSISTENT: u64 = 1 << 2;
 /// `BTRFS_QGROUP_LIMIT_MAX_RFER`, `_MAX_EXCL`.
 pub(crate) const QGROUP_LIMIT_MAX_RFER: u64 = 1 << 0;
 pub(crate) const QGROUP_LIMIT_MAX_EXCL: u64 = 1 << 1;

@@ -307,11 +307,19 @@ fn full_metadata_fails_changes_until_a_deletion_frees_space() {
     assert!(
         alarms
             .iter()
-            .any(|alarm| matches!(alarm, Alarm::MetadataNearlyFull(_) | Alarm::ReserveUsed(_))),
+            .any(|alarm| matches!(alarm, Alarm::MetadataNearlyFull(_))),
         "{alarms:?}"
     );
-    // Deleting works, and helps.
+    // Deleting works, and helps. It needs the reserve now.
+    let mut probe = HealthProbe::new(&store.path).unwrap();
     delete(&root, "old", &DeleteOptions::new().cleaned(DEADLINE)).unwrap();
+    let alarms = probe.look().unwrap().alarms;
+    assert!(
+        alarms
+            .iter()
+            .any(|alarm| matches!(alarm, Alarm::ReserveUsed(_))),
+        "{alarms:?}"
+    );
     for i in 0..filled {
         fs::remove_file(store.path.join(format!("fill/{i}"))).unwrap();
     }

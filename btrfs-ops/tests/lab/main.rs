@@ -7,6 +7,7 @@ mod admin;
 mod calendar;
 mod common;
 mod deadlines;
+mod effects;
 mod errnos;
 mod faults;
 mod group;

@@ -136,7 +136,7 @@ fn each_operation_stays_within_its_number_of_system_calls() {
     let [_, health, info, create, snapshot, listing, _] = &steps[..] else {
         panic!("{} steps", steps.len())
     };
-    assert!(health.len() <= 10, "{health:#?}");
+    assert!(health.len() <= 11, "{health:#?}");
     let ioctls = |step: &[&str]| {
         step.iter()
             .filter(|call| call.starts_with("ioctl("))

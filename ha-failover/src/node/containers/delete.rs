@@ -31,7 +31,8 @@ impl Node {
             .tidy(|| lxcpath.create_dirs(DELETING, 0o700))?
             .map_err(|e| failure(e.into()))?;
         if let Some(home) = lxcpath.find(name).map_err(|e| failure(e.into()))? {
-            self.tidy(|| remove_tree(&trash, name))?.map_err(failure)?;
+            self.tidy(|| remove_tree(&trash, name))?
+                .map_err(|e| failure(e.into()))?;
             // Moved first, so that a crash leaves no half-deleted container.
             let moved = self.change("renamed", || {
                 home.unlocked(|| lxcpath.rename(name, Path::new(DELETING).join(name)))?
@@ -39,7 +40,7 @@ impl Node {
             moved?.map_err(|e| failure(e.into()))?;
         }
         self.change("deleted", || remove_tree(&trash, name))?
-            .map_err(failure)?;
+            .map_err(|e| failure(e.into()))?;
         self.allow_start(name)?;
         let store = Dir::open(&self.resource.mount).map_err(|e| failure(e.into()))?;
         for log in super::console_logs(&self.resource, name) {
@@ -81,9 +82,6 @@ pub fn delete_tree(root: &Path) -> io::Result<()> {
     }
     match Dir::open(parent) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        parent => remove_tree(&parent?, name).map_err(|error| match error {
-            ha_container::Error::Files(error) => error.into(),
-            other => io::Error::other(other),
-        }),
+        parent => Ok(remove_tree(&parent?, name)?),
     }
 }

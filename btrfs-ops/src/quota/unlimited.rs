@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::os::fd::BorrowedFd;
 
+use super::{Qgroup, limit_qgroup, qgroup_members, qgroups};
 use crate::error::Result;
-use crate::maintain::{Qgroup, limit_qgroup, qgroup_members, qgroups};
 use crate::types::{QgroupId, SubvolId};
 
 /// Limits that are lifted until it is dropped.
