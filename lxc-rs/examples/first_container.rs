@@ -19,9 +19,7 @@ use std::time::Duration;
 fn main() -> Result<(), lxc_rs::Error> {
     let long = Duration::from_secs(60);
     let store = LxcPath::new("/srv/store1/containers")?; // on Btrfs
-    let spec = CreateSpec::new(ContainerName::new("m1")?)
-        .system_defaults()
-        .tree("/srv/images/debian");
+    let spec = CreateSpec::new(ContainerName::new("m1")?).tree("/srv/images/debian");
     let m1 = Container::create(&store, spec, long)?.done()?;
     m1.start(&StartOptions::new(), long)?.done()?;
     let command = AttachCommand::new("hostname");

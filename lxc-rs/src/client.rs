@@ -5,7 +5,6 @@
 
 use std::ffi::CString;
 use std::io;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use crate::error::{Error, ErrorKind, Result};
@@ -13,7 +12,7 @@ use crate::monitors::{self, Monitor};
 use crate::path::{ContainerName, LxcPath};
 use crate::state::State;
 use crate::sys::{Library, Object};
-use crate::trace;
+use crate::{trace, worker};
 
 /// liblxc's value for "no timeout".
 pub(crate) const NO_TIMEOUT: i32 = -1;
@@ -66,25 +65,26 @@ impl Client {
     }
 
     /// Runs `query` in a thread; `None` if it has not ended by the deadline. The thread then
-    /// remains until the monitor answers or ends.
+    /// remains until the monitor answers or ends, and further queries of this `kind` wait for it.
     pub(crate) fn within<T: Send + 'static>(
         self,
+        kind: &'static str,
         deadline: Duration,
         query: impl FnOnce(&Self) -> Result<T> + Send + 'static,
     ) -> Result<Option<T>> {
-        let no_thread = self.error(ErrorKind::Helper, "cannot start a thread");
-        let panicked = self.error(ErrorKind::Helper, "the query panicked");
-        let (sender, receiver) = mpsc::channel();
-        std::thread::Builder::new()
-            .name("lxc-rs query".to_owned())
-            // A late answer is dropped.
-            .spawn(move || drop(sender.send(query(&self))))
-            .map_err(|error| no_thread.os(error))?;
-        match receiver.recv_timeout(deadline) {
-            Ok(answer) => answer.map(Some),
-            Err(RecvTimeoutError::Timeout) => Ok(None),
-            Err(RecvTimeoutError::Disconnected) => Err(panicked),
-        }
+        let failed = self.error(ErrorKind::Helper, "the thread of the query failed");
+        let key = (kind, self.lxcpath.container_dir(&self.name));
+        let answer = worker::within(key, deadline, move || query(&self));
+        answer.map_err(|error| failed.os(error))?.transpose()
+    }
+
+    /// Fails unless the container is stopped; false if its state is not known by the deadline.
+    pub(crate) fn require_stopped(self, deadline: Duration) -> Result<bool> {
+        let stopped = self.within("state", deadline, |client| match client.state()? {
+            State::Stopped => Ok(()),
+            state => Err(client.error(ErrorKind::AlreadyRunning, &format!("its state is {state}"))),
+        });
+        Ok(stopped?.is_some())
     }
 
     pub(crate) fn parse(&self, state: &[u8]) -> Result<State> {

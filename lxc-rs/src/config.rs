@@ -3,23 +3,24 @@
 use std::collections::BTreeSet;
 use std::ffi::{CString, OsStr, OsString};
 use std::fs::{self, File};
-use std::io::{self, Seek, SeekFrom};
+use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use bounded_read::Limit;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use crate::config_file::ConfigFile;
 use crate::container::Container;
 use crate::ended::{outcome, run};
 use crate::error::{Error, ErrorKind, Result};
-use crate::files::{Stamp, exists, replace};
+use crate::files::{Stamp, exists, replace_with};
 use crate::idmap::IdMap;
+use crate::loaded::Loaded;
 use crate::rootfs::Rootfs;
+use crate::sys::Object;
 use crate::trace;
 use crate::wire::{Edit, Verb};
 
@@ -85,14 +86,10 @@ impl Container {
     pub fn set_config_item(&mut self, key: &str, value: impl AsRef<OsStr>) -> Result<()> {
         const CALL: &str = "set_config_item";
         let value = value.as_ref();
-        let name = self.key(CALL, key)?;
-        let text = CString::new(value.as_bytes())
-            .ok()
-            .filter(|text| !text.as_bytes().contains(&b'\n'));
-        let Some(text) = text else {
-            let detail = format!("the value for {key} has a NUL byte or newline in it");
+        if value.as_bytes().iter().any(|byte| b"\0\r\n".contains(byte)) {
+            let detail = format!("the value for {key} has a NUL byte or a line end in it");
             return Err(self.error(CALL, ErrorKind::InvalidInput, detail));
-        };
+        }
         if key == "lxc.rootfs.path" && Rootfs::parse(value).loses_btrfs() {
             let detail = format!(
                 "{0} is a Btrfs subvolume; as a plain path its snapshots would be copies: say btrfs:{0}",
@@ -105,8 +102,7 @@ impl Container {
             value: value.as_bytes().to_vec(),
         };
         self.refuse_ignored(CALL, std::slice::from_ref(&edit))?;
-        let accepted = self.lock().set_config_item(&name, &text);
-        self.record(CALL, edit, accepted)
+        self.edit(CALL, edit)
     }
 
     /// Removes a configuration item, or a whole list. Not saved, see
@@ -116,13 +112,7 @@ impl Container {
     ///
     /// [`ErrorKind::ConfigRejected`].
     pub fn clear_config_item(&mut self, key: &str) -> Result<()> {
-        const CALL: &str = "clear_config_item";
-        let name = self.key(CALL, key)?;
-        let edit = Edit::Clear {
-            key: key.as_bytes().to_vec(),
-        };
-        let accepted = self.lock().clear_config_item(&name);
-        self.record(CALL, edit, accepted)
+        self.edit("clear_config_item", Edit::Clear { key: key.into() })
     }
 
     /// Loads another file on top of the current configuration, as an include at
@@ -140,11 +130,8 @@ impl Container {
         let failed = |error| Error::io(CALL, "cannot be read", error).at(file.as_ref());
         let file = fs::canonicalize(file.as_ref()).map_err(failed)?;
         Stamp::of(&file).map_err(failed)?;
-        let bytes = file.as_os_str().as_bytes().to_vec();
-        let path = CString::new(bytes.clone()).map_err(|error| failed(error.into()))?;
-        let edit = Edit::Load { file: bytes };
-        let accepted = self.lock().load_config(&path);
-        self.record(CALL, edit, accepted)
+        let file = file.into_os_string().into_vec();
+        self.edit(CALL, Edit::Load { file })
             .map_err(Error::after_change)
     }
 
@@ -160,7 +147,8 @@ impl Container {
     }
 
     /// Writes the configuration to its file, atomically; it is on disk when
-    /// this returns. Comments and includes are kept as liblxc keeps them.
+    /// this returns. Only the lines of changed items differ, and the next [`Container::open`] reads what this handle
+    /// has. An included item that was cleared gets a line with an empty value.
     ///
     /// liblxc's own save truncates the file first and does not flush it, so a
     /// crash can leave a container without configuration. This writes a new
@@ -170,7 +158,8 @@ impl Container {
     ///
     /// [`ErrorKind::ConfigChanged`] if the file was changed since it was read
     /// (open the container again and repeat the changes);
-    /// [`ErrorKind::Refused`], [`ErrorKind::Io`], [`ErrorKind::NoPermission`].
+    /// [`ErrorKind::ConfigRejected`] if no line of this file can express a change; [`ErrorKind::Io`],
+    /// [`ErrorKind::NoPermission`].
     pub fn save_config(&mut self) -> Result<()> {
         let saved = self.replace_config();
         trace::change("save_config", self.name().as_str(), trace::failure(&saved));
@@ -192,26 +181,15 @@ impl Container {
             let detail = format!("{} changed since it was read", file.display());
             return Err(self.error(CALL, ErrorKind::ConfigChanged, detail));
         }
-        let mut refused = false;
-        let saved = replace(&file, |new| {
-            let path = CString::new(new.as_os_str().as_bytes())?;
-            refused = !self.lock().save_config(&path);
-            if refused {
-                Err(io::ErrorKind::Other.into())
-            } else {
-                Ok(())
-            }
-        });
-        if refused {
-            return Err(self.error(CALL, ErrorKind::Refused, "liblxc does not write it"));
-        }
+        self.compare_with_text(CALL)?;
+        let saved = replace_with(&file, &self.text);
         // The flush of the directory comes after the rename.
         let failed = |detail, error| self.io(CALL, detail, error).after_change();
         saved.map_err(|error| failed("the configuration file cannot be replaced", error))?;
         self.stamp = Stamp::of(&file)
             .map_err(|error| failed("the configuration file cannot be read", error))?;
         self.edits.clear();
-        Ok(())
+        self.admit_mapped_root(CALL).map_err(Error::after_change)
     }
 
     /// The configuration in memory as [`Container::save_config`] would write
@@ -219,27 +197,50 @@ impl Container {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::NotDefined`] if the container no longer exists;
-    /// [`ErrorKind::Refused`] if liblxc cannot write it, [`ErrorKind::Io`].
+    /// [`ErrorKind::NotDefined`] if the container no longer exists.
     pub fn config_text(&self) -> Result<Vec<u8>> {
-        const CALL: &str = "config_text";
-        // liblxc's save would create a missing directory.
         if !exists(&self.config_file()) {
             let detail = "there is no such container any more";
-            return Err(self.error(CALL, ErrorKind::NotDefined, detail));
+            return Err(self.error("config_text", ErrorKind::NotDefined, detail));
         }
-        let failed = |error| self.io(CALL, "no file in memory", error);
-        let file = memfd_create(c"lxc-rs-config", MFdFlags::MFD_CLOEXEC)
-            .map_err(|error| failed(error.into()))?;
-        let mut file = File::from(file);
-        let path = CString::new(format!("/proc/self/fd/{}", file.as_raw_fd()))
-            .expect("a number has no NUL byte");
-        if !self.lock().save_config(&path) {
-            return Err(self.error(CALL, ErrorKind::Refused, "liblxc does not write it"));
+        Ok(self.text.clone())
+    }
+
+    /// Fails unless liblxc reads the changed items from the text as this handle has them.
+    fn compare_with_text(&self, call: &'static str) -> Result<()> {
+        let load = || -> io::Result<_> {
+            let mut file = File::from(memfd_create(c"lxc-rs-config", MFdFlags::MFD_CLOEXEC)?);
+            file.write_all(&self.text)?;
+            let path = CString::new(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+            // This directory cannot exist, so nothing else is loaded.
+            let object = Object::open(
+                self.lxcpath().library().clone(),
+                &self.name().to_c(),
+                c"/proc/lxc-rs",
+            );
+            let mut loaded = Loaded::new(object.ok_or(io::ErrorKind::OutOfMemory)?);
+            Ok(loaded.load_config(&path).then_some(loaded))
+        };
+        let rejected = |detail| self.error(call, ErrorKind::ConfigRejected, detail);
+        let read =
+            load().map_err(|error| self.io(call, "the new text cannot be checked", error))?;
+        let read = read.ok_or_else(|| rejected("liblxc rejects the new text".to_owned()))?;
+        for edit in &self.edits {
+            let (Edit::Set { key, .. } | Edit::Clear { key }) = edit else {
+                continue;
+            };
+            let name = String::from_utf8_lossy(key);
+            let key = self.key(call, &name)?;
+            // Each reading makes up the digits that are `x` anew.
+            let [held, read] =
+                [&*self.lock(), &read].map(|it| it.config_item(&key).unwrap_or_default());
+            if held != read && !name.ends_with(".hwaddr") {
+                return Err(rejected(format!(
+                    "its file cannot express the change of {name}: change the included file that sets it"
+                )));
+            }
         }
-        file.seek(SeekFrom::Start(0))
-            .and_then(|_| bounded_read::read_from(file, Limit::CONFIG))
-            .map_err(failed)
+        Ok(())
     }
 
     /// The bridges that its networks of type veth are connected to, whatever
@@ -348,15 +349,34 @@ impl Container {
         unmet
     }
 
+    fn id_map(&self) -> Option<IdMap> {
+        IdMap::of(
+            self.config_list("lxc.idmap")
+                .ok()?
+                .iter()
+                .map(AsRef::as_ref),
+        )
+        .filter(|map| !map.is_empty())
+    }
+
+    /// Gives its directory to the container's root, as liblxc does, so that it can reach its root file system.
+    pub(crate) fn admit_mapped_root(&self, call: &'static str) -> Result<()> {
+        let map = self.id_map().filter(|_| !crate::tree::ordinary_user());
+        let Some((user, group)) = map.and_then(|map| map.user(0).zip(map.group(0))) else {
+            return Ok(());
+        };
+        if fs::metadata(self.dir()).is_ok_and(|dir| (dir.uid(), dir.gid()) == (user, group)) {
+            return Ok(());
+        }
+        std::os::unix::fs::chown(self.dir(), Some(user), Some(group))
+            .map_err(|error| self.io(call, "its directory cannot be given to its root", error))
+    }
+
     /// Tells if the owner of the root file system has no id in the container.
     /// liblxc starts such a container, but its root can neither write nor use
     /// its home directory.
     pub(crate) fn foreign_rootfs(&self) -> Option<String> {
-        let lines = self.config_list("lxc.idmap").ok()?;
-        let map = IdMap::parse(lines.iter().map(|line| line.as_bytes())).ok()?;
-        if map.is_empty() || self.idmapped() {
-            return None;
-        }
+        let map = self.id_map().filter(|_| !self.idmapped())?;
         let rootfs = self.rootfs().ok()??;
         let owner = fs::metadata(&rootfs.path).ok()?.uid();
         (!map.has_user(owner)).then(|| {
@@ -387,13 +407,28 @@ impl Container {
             })
     }
 
-    /// Keeps a change that liblxc accepted, or finds out why it did not.
-    fn record(&mut self, call: &'static str, edit: Edit, accepted: bool) -> Result<()> {
+    /// Makes a change in liblxc's memory and in the text, or finds out why liblxc rejects it.
+    pub(crate) fn edit(&mut self, call: &'static str, edit: Edit) -> Result<()> {
+        let key = |key: &[u8]| self.key(call, &String::from_utf8_lossy(key));
+        let text = |text: &[u8]| {
+            CString::new(text).map_err(|error| self.io(call, "invalid value", error.into()))
+        };
+        let accepted = match &edit {
+            Edit::Set { key: name, value } => {
+                self.lock().set_config_item(&key(name)?, &text(value)?)
+            }
+            Edit::Clear { key: name } => self.lock().clear_config_item(&key(name)?),
+            Edit::Load { file } => self.lock().load_config(&text(file)?),
+        };
         let error = (!accepted).then_some(ErrorKind::ConfigRejected);
         trace::change(call, self.name().as_str(), error);
         if !accepted {
             return Err(self.why_rejected(call, edit));
         }
+        let mut text = ConfigFile::parse(&self.text);
+        text.apply(&edit)
+            .map_err(|error| self.io(call, "the file cannot be read", error))?;
+        self.text = text.to_bytes();
         self.edits.push(edit);
         Ok(())
     }

@@ -15,15 +15,14 @@ use crate::client::{Client, NO_TIMEOUT};
 use crate::ended::{Ended, NO_ROOTFS, Nothing, outcome, run, unknown, why_not_loaded};
 use crate::error::{Error, ErrorKind, Result};
 use crate::files::Stamp;
-use crate::layout;
 use crate::loaded::Loaded;
 use crate::partial::marker;
 use crate::path::{ContainerName, LxcPath};
 use crate::prepared::PreparedCall;
+use crate::rename;
 use crate::rootfs::Rootfs;
-use crate::state::{Outcome, State, Unknown};
+use crate::state::{Outcome, State};
 use crate::sys::Object;
-use crate::tree;
 use crate::wire::{self, Edit, Reply, Verb};
 
 /// A defined container of an [`LxcPath`].
@@ -61,6 +60,8 @@ pub struct Container {
     /// Changes in memory that are not in the file. The helper opens the file
     /// and applies them again.
     pub(crate) edits: Vec<Edit>,
+    /// The file that was read, with those changes.
+    pub(crate) text: Vec<u8>,
     /// Identifies the version of the file that was read.
     pub(crate) stamp: Stamp,
     prepared: Mutex<Option<PreparedCall>>,
@@ -102,12 +103,23 @@ impl Container {
         lxcpath: &LxcPath,
         name: ContainerName,
     ) -> Result<Self> {
+        marker::refuse(call, lxcpath, &name)?;
+        rename::complete(&lxcpath.container_dir(&name)).map_err(|cause| {
+            let error = Error::io(call, "its rename cannot be completed", cause);
+            error.on(name.as_str(), lxcpath.as_path())
+        })?;
+        Self::load(call, lxcpath, name)
+    }
+
+    /// Opens a container that may be unfinished.
+    pub(crate) fn load(call: &'static str, lxcpath: &LxcPath, name: ContainerName) -> Result<Self> {
         let error = |kind, detail: String| {
             Error::new(kind, call, detail).on(name.as_str(), lxcpath.as_path())
         };
-        marker::refuse(call, lxcpath, &name)?;
         let file = lxcpath.container_dir(&name).join("config");
-        let stamp = Stamp::of(&file).map_err(|cause| match cause.kind() {
+        let read = Stamp::of(&file)
+            .and_then(|stamp| Ok((stamp, bounded_read::read(&file, Limit::CONFIG)?)));
+        let (stamp, text) = read.map_err(|cause| match cause.kind() {
             std::io::ErrorKind::NotFound => error(
                 ErrorKind::NotDefined,
                 format!("there is no {}", file.display()),
@@ -131,6 +143,7 @@ impl Container {
             config: Mutex::new(Loaded::new(object)),
             answer_timeout: AtomicI32::new(NO_TIMEOUT),
             edits: Vec::new(),
+            text,
             stamp,
             prepared: Mutex::default(),
         })
@@ -214,37 +227,18 @@ impl Container {
     ///
     /// As [`Container::state`], and [`ErrorKind::Helper`].
     pub fn state_within(&self, deadline: Duration) -> Result<Outcome<State>> {
-        self.state_for("state", deadline)
-    }
-
-    fn state_for(&self, name: &'static str, deadline: Duration) -> Result<Outcome<State>> {
-        let call = self.call(name, Verb::State, deadline);
+        let call = self.call("state", Verb::State, deadline);
         match run(&call)? {
             Ended::Reply(Reply::State { state }, _) => {
-                self.client(name).parse(&state).map(Outcome::Done)
+                self.client("state").parse(&state).map(Outcome::Done)
             }
             ended => outcome(&call, ended),
         }
     }
 
-    /// Fails unless the container is stopped; `Some` if its state is not known by the deadline.
-    pub(crate) fn require_stopped(
-        &self,
-        call: &'static str,
-        deadline: Duration,
-    ) -> Result<Option<Unknown>> {
-        match self.state_for(call, deadline)? {
-            Outcome::Done(State::Stopped) => Ok(None),
-            Outcome::Done(state) => {
-                let detail = format!("its state is {state}");
-                Err(self.error(call, ErrorKind::AlreadyRunning, detail))
-            }
-            Outcome::Unknown(unknown) => Ok(Some(unknown)),
-        }
-    }
-
     /// Any query with a deadline. It runs in a thread of its own, which is
-    /// given up at the deadline and ends when the monitor answers or ends.
+    /// given up at the deadline and ends when the monitor answers or ends. Until then, further queries of this container
+    /// wait for that thread instead of starting another one.
     ///
     /// Opens the container again for it, so unsaved changes of this handle are
     /// not seen.
@@ -271,7 +265,7 @@ impl Container {
         query: impl FnOnce(&Self) -> Result<T> + Send + 'static,
     ) -> Result<Outcome<T>> {
         const CALL: &str = "query_within";
-        let answer = self.client(CALL).within(deadline, |client| {
+        let answer = self.client(CALL).within("query", deadline, |client| {
             query(&Self::open_for(CALL, &client.lxcpath, client.name.clone())?)
         })?;
         Ok(match answer {
@@ -450,7 +444,7 @@ impl Container {
         {
             return Err(self.error(call, ErrorKind::NotMapped, detail));
         }
-        Ok(())
+        self.admit_mapped_root(call)
     }
 
     /// Sends init its halt signal (`lxc.signal.halt`) and waits until the
@@ -609,35 +603,6 @@ impl Container {
         self.simple("unfreeze", Verb::Unfreeze, deadline)
     }
 
-    /// Deletes the container: its directory, configuration and root file
-    /// system, including subvolumes in it. This cannot be undone.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::AlreadyRunning`] if it is not stopped,
-    /// [`ErrorKind::HasSnapshots`], [`ErrorKind::Refused`].
-    ///
-    /// # Privileges
-    ///
-    /// Root, or the user who created it. That user needs the mount option
-    /// `user_subvol_rm_allowed`; otherwise the result is
-    /// [`ErrorKind::NoPermission`].
-    ///
-    /// # Examples
-    ///
-    /// ```no_run
-    /// use lxc_rs::{Container, LxcPath};
-    /// use std::time::Duration;
-    ///
-    /// let web = Container::open(&LxcPath::new("/srv/store1/containers")?, "web")?;
-    /// web.destroy(Duration::from_secs(60))?.done()?;
-    /// # Ok::<(), lxc_rs::Error>(())
-    /// ```
-    #[doc(alias = "lxc-destroy")]
-    pub fn destroy(self, deadline: Duration) -> Result<Outcome> {
-        self.simple("destroy", Verb::Destroy, deadline)
-    }
-
     pub(crate) fn simple(
         &self,
         name: &'static str,
@@ -677,52 +642,21 @@ impl Container {
     /// Finds the reason of liblxc's refusal by checking the facts, because the
     /// log is meant for people.
     pub(crate) fn explain(&self, error: Error) -> Error {
-        if error.kind() != ErrorKind::Refused {
+        if error.kind() != ErrorKind::Refused
+            || !matches!(error.call(), "start" | "start_foreground")
+        {
             return error;
         }
-        let findings: Vec<(ErrorKind, String)> = match error.call() {
-            "start" | "start_foreground" => self.unmet_needs(),
-            "destroy" => self.keeps().into_iter().collect(),
-            "snapshot" | "clone" | "restore_snapshot_as" => {
-                let hook = self.hook_not_copied();
-                hook.map(|why| (ErrorKind::Refused, why))
-                    .into_iter()
-                    .collect()
-            }
-            _ => return error,
-        };
+        let findings = self.unmet_needs();
         let mut error = error;
         if let Some((kind, _)) = findings.first() {
-            // With these, liblxc has stopped before it ran or deleted anything of the container.
-            let refusal = !matches!(kind, ErrorKind::Refused | ErrorKind::NoPermission);
-            error = error.with_kind(*kind).with_effect(!refusal);
+            // With these, liblxc has stopped before it ran anything of the container.
+            error = error.with_kind(*kind).with_effect(false);
         }
         for (_, detail) in &findings {
             error.add_detail(detail);
         }
         error
-    }
-
-    /// The reason why the container cannot be destroyed.
-    fn keeps(&self) -> Option<(ErrorKind, String)> {
-        if layout::has_snapshots(&self.dir()) {
-            return Some((ErrorKind::HasSnapshots, "it has snapshots".to_owned()));
-        }
-        // liblxc records the clones that it made: lxcpath and name of each, or
-        // in its first releases their number.
-        let clones = bounded_read::read_to_string(self.dir().join("lxc_snapshots"), Limit::STATE);
-        let clones = clones.unwrap_or_default();
-        if !matches!(clones.trim(), "" | "0") {
-            let names: Vec<_> = clones.lines().skip(1).step_by(2).collect();
-            let detail = format!("clones are snapshots of it: {}", names.join(", "));
-            return Some((ErrorKind::HasSnapshots, detail));
-        }
-        let rootfs = self.rootfs().ok()??;
-        (tree::ordinary_user() && rootfs.is_subvolume()).then(|| {
-            let detail = "an unprivileged user can delete subvolumes only if the file system is \
-                mounted with user_subvol_rm_allowed";
-            (ErrorKind::NoPermission, detail.to_owned())
-        })
     }
 
     pub(crate) fn error(

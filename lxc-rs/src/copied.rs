@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
+use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
+use crate::clone::CloneOptions;
 use crate::config_file::ConfigFile;
 use crate::layout;
+use crate::path::ContainerName;
 use crate::rootfs::Rootfs;
 
 impl ConfigFile {
@@ -38,17 +41,29 @@ impl ConfigFile {
         copy
     }
 
+    /// Gives a clone its own host name and random hardware addresses, unless the options keep them.
+    pub(crate) fn individualize(&mut self, name: &ContainerName, options: &CloneOptions) {
+        if !options.keep_name {
+            self.settle("lxc.uts.name", name.as_str().as_ref());
+        }
+        if !options.keep_mac {
+            for key in self.of_networks("hwaddr") {
+                let seed = RandomState::new().hash_one(&key).to_string();
+                self.settle(&key, OsStr::new(&hardware_address(&seed)));
+            }
+            self.free_pairs();
+        }
+    }
+
     /// Removes fixed names of interfaces on this machine, because two
-    /// containers cannot have the same ones. True if there were any.
-    pub(crate) fn free_pairs(&mut self) -> bool {
-        let pairs = self.of_networks("veth.pair");
-        for key in &pairs {
+    /// containers cannot have the same ones.
+    fn free_pairs(&mut self) {
+        for key in &self.of_networks("veth.pair") {
             self.remove(key);
             if self.effective(key).is_some_and(|value| !value.is_empty()) {
                 self.append(key, "");
             }
         }
-        !pairs.is_empty()
     }
 
     /// The keys with this part for all networks that have it, including those

@@ -14,10 +14,10 @@ use crate::config;
 use crate::container::Container;
 use crate::ended::{Ended, Nothing, broken, ended, outcome};
 use crate::error::{Error, ErrorKind, Result};
-use crate::files::{exists, replace_with};
+use crate::files::{exists, flush, replace_with};
 use crate::idmap::IdMap;
 use crate::log::{LogLevel, LogLine};
-use crate::partial::marker;
+use crate::partial::free_name;
 use crate::path::{ContainerName, LxcPath};
 use crate::populate::{BoxError, Populate};
 use crate::rootfs;
@@ -46,15 +46,12 @@ pub struct CreateSpec<'a> {
 }
 
 impl<'a> CreateSpec<'a> {
-    /// An empty root file system, and a configuration with only its path and
-    /// the host name, which is the container's name or its first 64 bytes.
-    ///
-    /// **Such a container is not confined**: its init runs as the host's root, with all capabilities and devices, and
-    /// without a seccomp filter. Add [`system_defaults`](Self::system_defaults).
+    /// An empty root file system, and a configuration with its path, the host name, which is the container's name or
+    /// its first 64 bytes, and the [`system_defaults`](Self::system_defaults).
     pub fn new(name: ContainerName) -> Self {
         Self {
             name,
-            system_defaults: false,
+            system_defaults: true,
             config: Vec::new(),
             tree: None,
             populate: None,
@@ -62,12 +59,19 @@ impl<'a> CreateSpec<'a> {
     }
 
     /// Applies LXC's usual restrictions, as its templates do: capabilities, devices, a seccomp filter, and the mounts of
-    /// `/proc` and `/sys`. Items of [`config`](Self::config) override them.
+    /// `/proc` and `/sys`. That is the default. Items of [`config`](Self::config) override them.
     ///
     /// It includes `/usr/share/lxc/config/common.conf`, and `userns.conf` if there is an `lxc.idmap`. Creating the
     /// container fails if they are missing; Debian has them in `liblxc-common`.
     pub fn system_defaults(mut self) -> Self {
         self.system_defaults = true;
+        self
+    }
+
+    /// Leaves the [`system_defaults`](Self::system_defaults) out. Unless its own items restrict it, **the container's
+    /// init runs as the host's root, with all capabilities and devices, and without a seccomp filter.**
+    pub fn unconfined(mut self) -> Self {
+        self.system_defaults = false;
         self
     }
 
@@ -134,7 +138,7 @@ impl Container {
     /// marks the container as unfinished while the root file system is filled.
     /// If filling fails, or this process ends meanwhile, liblxc removes
     /// everything. If the machine crashes, the mark remains and
-    /// [`Container::open`] reports it. When this returns, root file system and
+    /// [`Container::open`] reports it, and the next creation replaces it. When this returns, root file system and
     /// configuration are on disk.
     ///
     /// With `lxc.idmap`, the code that fills the root file system uses the ids
@@ -194,10 +198,9 @@ impl Container {
         if system_defaults {
             let mapped = config.iter().any(|(key, _)| key == "lxc.idmap");
             let files = [COMMON].into_iter().chain(mapped.then_some(USERNS));
-            config.splice(
-                ..0,
-                files.map(|file| ("lxc.include".to_owned(), file.into())),
-            );
+            let items = files.map(|file| ("lxc.include".to_owned(), file.into()));
+            let missing = Vec::from_iter(items.filter(|item| !config.contains(item)));
+            config.splice(..0, missing);
         }
         let mut call = Call {
             name: "create",
@@ -221,12 +224,10 @@ impl Container {
             return Err(call.error(ErrorKind::NotBtrfs, detail));
         }
         let ordinary = tree::ordinary_user();
-        marker::refuse("create", lxcpath, &name)?;
-        let dir = lxcpath.container_dir(&name);
-        if exists(&dir) {
-            let detail = format!("{} is there already", dir.display());
-            return Err(call.error(ErrorKind::AlreadyDefined, detail));
+        if let Some(unknown) = free_name("create", lxcpath, &name, deadline)? {
+            return Ok(Outcome::Unknown(unknown));
         }
+        let dir = lxcpath.container_dir(&name);
         if !config.iter().any(|(key, _)| key == "lxc.uts.name") {
             call.edits
                 .push(set("lxc.uts.name", OsStr::new(name.host_name())));
@@ -298,7 +299,9 @@ impl Container {
                         call.error(ErrorKind::Io, "the configuration cannot be written")
                             .os(error)
                     })?;
-                Self::open_for("create", lxcpath, name.clone()).map(Outcome::Done)
+                let created = Self::open_for("create", lxcpath, name.clone())?;
+                created.admit_mapped_root("create")?;
+                Ok(Outcome::Done(created))
             }
             Outcome::Unknown(unknown) => Ok(Outcome::Unknown(unknown)),
         });
@@ -411,10 +414,4 @@ fn prepare(call: &Call<'_>, root: &Path) -> Result<Vec<u8>> {
         Error::io("create", "the new configuration cannot be read", error)
             .on(call.container.as_str(), call.lxcpath.as_path())
     })
-}
-
-fn flush(rootfs: &Path) -> std::io::Result<()> {
-    let dir = File::open(rootfs)?;
-    nix::unistd::syncfs(&dir)?;
-    Ok(())
 }

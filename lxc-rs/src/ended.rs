@@ -1,5 +1,6 @@
 //! How a call of the helper ended, as an outcome or an error.
 
+use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 
 use crate::call::Call;
@@ -13,7 +14,7 @@ use crate::wire::{Edit, Event, Failure, Reply, Verb};
 pub(crate) const NO_ROOTFS: &str = "its configuration names no root file system, and liblxc would run init on this \
     machine's own (is the file empty or cut off?)";
 
-pub(crate) const BEING_STARTED: &str = "another start of it is in progress";
+const BEING_STARTED: &str = "another start of it is in progress";
 
 /// Values for an outcome when the helper only reports "done".
 pub(crate) trait Nothing: Sized {
@@ -29,7 +30,6 @@ impl Nothing for () {
 }
 
 impl Nothing for State {}
-impl Nothing for i32 {}
 impl Nothing for Vec<Vec<u8>> {}
 
 /// How a helper ended.
@@ -142,7 +142,7 @@ fn failed(call: &Call<'_>, failure: Failure, log: &[LogLine]) -> Error {
     // liblxc does not tell how far it got. All other failures come before the change.
     let begun = match failure {
         Failure::Call { .. } => !taken(),
-        Failure::File { .. } | Failure::Internal { .. } => true,
+        Failure::Hook { .. } | Failure::Internal { .. } => true,
         _ => false,
     };
     let error = match failure {
@@ -200,6 +200,17 @@ fn failed(call: &Call<'_>, failure: Failure, log: &[LogLine]) -> Error {
         Failure::File { what, errno } => call
             .error(ErrorKind::Io, text(what))
             .os(std::io::Error::from_raw_os_error(errno)),
+        Failure::Hook { script, status } => {
+            let output = log.iter().filter(|line| line.place.is_empty());
+            let output = Vec::from_iter(output.map(|line| line.message.as_str()));
+            let status = std::process::ExitStatus::from_raw(status);
+            let detail = format!(
+                "the hook {} failed ({status}): {}",
+                text(script),
+                output.join("\n")
+            );
+            call.error(ErrorKind::Refused, detail.trim_end_matches([':', ' ']))
+        }
         Failure::Internal { text: why } => call.error(
             ErrorKind::Helper,
             format!("the helper process failed: {}", text(why)),

@@ -269,7 +269,15 @@ impl Error {
     /// The errno behind a failed system call of ours. liblxc reports none.
     #[must_use]
     pub fn raw_os_error(&self) -> Option<i32> {
-        self.0.os.as_ref().and_then(io::Error::raw_os_error)
+        let os = self.0.os.as_ref()?;
+        let inner = || os.get_ref();
+        os.raw_os_error()
+            .or_else(|| {
+                inner()?
+                    .downcast_ref::<confined_fs::Error>()?
+                    .raw_os_error()
+            })
+            .or_else(|| inner()?.downcast_ref::<btrfs_ops::Error>()?.raw_os_error())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Replacing files atomically, and checking whether they exist.
+//! Creating, replacing and flushing files.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -35,30 +35,38 @@ impl Stamp {
     }
 }
 
-/// Replaces `file` by a new one that `write` fills, given its temporary path.
-/// The new file has the old one's mode and owner, and is on disk when this
+/// Replaces `file` by one with this content. The new file has the old one's mode and owner, and is on disk when this
 /// returns.
-pub(crate) fn replace(file: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+pub(crate) fn replace_with(file: &Path, content: &[u8]) -> io::Result<()> {
     let dir = file.parent().ok_or(io::ErrorKind::InvalidInput)?;
     let old = fs::metadata(file)?;
-    let (made, new) = create_beside(file, dir)?;
+    let (mut made, new) = create_beside(file, dir)?;
     fchown(&made, Some(old.uid()), Some(old.gid()))?;
     made.set_permissions(fs::Permissions::from_mode(old.mode() & 0o7777))?;
-    write(&new.0)?;
+    made.write_all(content)?;
     made.sync_all()?;
     fs::rename(&new.0, file)?;
     File::open(dir)?.sync_all()
 }
 
-/// Replaces `file` by one with this content.
-pub(crate) fn replace_with(file: &Path, content: &[u8]) -> io::Result<()> {
-    replace(file, |new| {
-        File::options()
-            .write(true)
-            .truncate(true)
-            .open(new)?
-            .write_all(content)
-    })
+/// Creates a file with the mode of the file `like`, and as root with its owner. It is not flushed.
+pub(crate) fn create_like(file: &Path, content: &[u8], like: &Path) -> io::Result<()> {
+    let like = fs::metadata(like)?;
+    let mut made = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(file)?;
+    if nix::unistd::geteuid().is_root() {
+        fchown(&made, Some(like.uid()), Some(like.gid()))?;
+    }
+    made.set_permissions(like.permissions())?;
+    made.write_all(content)
+}
+
+/// Flushes the file system of a directory.
+pub(crate) fn flush(dir: &Path) -> io::Result<()> {
+    Ok(nix::unistd::syncfs(File::open(dir)?)?)
 }
 
 /// A new file with an unused name, removed unless it is renamed.

@@ -60,7 +60,7 @@ impl Container {
                 Ok(client.init_pid()?.and_then(parent) == Some(monitor) && client.state()?.is_up())
             };
             let left = deadline.saturating_sub(begun.elapsed()).max(GRACE);
-            let is_up = self.client(call.name).within(left, is_up);
+            let is_up = self.client(call.name).within("state", left, is_up);
             let is_up = is_up.inspect_err(|error| call.trace(Some(error.kind())));
             if is_up.map_err(Error::after_change)? == Some(true) {
                 call.trace(None);

@@ -268,7 +268,7 @@ fn regular(file: &Path) -> io::Result<Vec<u8>> {
 
 /// The `.conf` files of a directory, in the same order as liblxc; an empty list
 /// if it does not exist.
-fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -14,6 +14,8 @@ use bounded_read::Limit;
 
 use crate::config_file::ConfigFile;
 use crate::error::{Error, ErrorKind, Result};
+use crate::files::exists;
+use crate::partial::marker::MARKER;
 use crate::rootfs::Rootfs;
 
 /// A snapshot of a container.
@@ -34,7 +36,7 @@ pub struct Snapshot {
     /// Its root file system.
     pub rootfs: Option<Rootfs>,
     /// The number of subvolumes inside the original's root file system at that
-    /// time: a Btrfs snapshot has empty directories in their place. Only set by
+    /// time. An unprivileged user's snapshot has empty directories in their place. Only set by
     /// [`Container::snapshot`](crate::Container::snapshot), otherwise 0.
     pub nested_subvolumes: usize,
 }
@@ -71,7 +73,7 @@ pub fn containers(lxcpath: &Path) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// The snapshots of the container in the directory `container`, sorted by
+/// The complete snapshots of the container in the directory `container`, sorted by
 /// number.
 ///
 /// liblxc stores them in `snaps`. Its first releases used
@@ -86,7 +88,7 @@ pub fn snapshots(container: &Path) -> Result<Vec<Snapshot>> {
     let mut snapshots = Vec::new();
     for name in entries(&dir)? {
         let dir = dir.join(&name);
-        if dir.join("config").is_file() {
+        if is_complete(&dir) {
             snapshots.push(snapshot(name, dir)?);
         }
     }
@@ -107,9 +109,9 @@ pub fn snapshots_dir(container: &Path) -> PathBuf {
     container.join("snaps")
 }
 
-/// Whether a container's directory contains snapshots.
-pub(crate) fn has_snapshots(dir: &Path) -> bool {
-    fs::read_dir(snapshots_dir(dir)).is_ok_and(|mut entries| entries.next().is_some())
+/// Whether a snapshot is neither being taken nor being deleted.
+fn is_complete(snapshot: &Path) -> bool {
+    snapshot.join("config").is_file() && !exists(&snapshot.join(MARKER))
 }
 
 fn snapshot(name: String, dir: PathBuf) -> Result<Snapshot> {
@@ -140,7 +142,7 @@ pub fn config(container: &Path) -> Result<ConfigFile> {
 
 /// The names in a directory that do not begin with a dot; an empty list if it
 /// does not exist.
-fn entries(dir: &Path) -> Result<Vec<String>> {
+pub(crate) fn entries(dir: &Path) -> Result<Vec<String>> {
     let failed = |error| Error::io("layout", "the directory cannot be read", error).at(dir);
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
@@ -167,26 +169,45 @@ fn optional(file: &Path) -> Result<Option<Vec<u8>>> {
 /// Replaces paths below the directory `from` by paths below `to`, everywhere in
 /// a configuration.
 pub(crate) fn rebase(text: &[u8], from: &Path, to: &Path) -> Vec<u8> {
-    let (from, to) = (from.as_os_str(), to.as_os_str());
-    let mut moved = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(at) = find(rest, from.as_bytes()) {
-        let (before, after) = rest.split_at(at);
-        let after = &after[from.len()..];
-        moved.extend_from_slice(before);
-        // Only whole path components are replaced.
-        let ends = after
-            .first()
-            .is_none_or(|byte| b"/ \t\n:,\"'".contains(byte));
-        let begins = moved
-            .last()
-            .is_none_or(|byte| b"= \t\n:,\"'".contains(byte));
-        let with: &OsStr = if ends && begins { to } else { from };
-        moved.extend_from_slice(with.as_bytes());
-        rest = after;
+    let (mut moved, mut done) = (Vec::with_capacity(text.len()), 0);
+    for at in occurrences(text, from) {
+        moved.extend([&text[done..at], to.as_os_str().as_bytes()].concat());
+        done = at + from.as_os_str().len();
     }
-    moved.extend_from_slice(rest);
+    moved.extend_from_slice(&text[done..]);
     moved
+}
+
+/// The paths below the directory `dir` that a text names, relative to it.
+pub(crate) fn paths_below<'t>(text: &'t [u8], dir: &Path) -> Vec<&'t Path> {
+    let relative = |at: usize| {
+        let rest = &text[at + dir.as_os_str().len()..];
+        let path = rest
+            .split(|byte| SEPARATORS.contains(byte))
+            .next()
+            .unwrap_or_default();
+        let path = Path::new(OsStr::from_bytes(path));
+        path.strip_prefix("/").unwrap_or(path)
+    };
+    occurrences(text, dir).into_iter().map(relative).collect()
+}
+
+/// What surrounds a path in a configuration.
+const SEPARATORS: &[u8] = b" \t\r\n:,\"'";
+
+/// Where a text has the path `dir`, as whole components.
+fn occurrences(text: &[u8], dir: &Path) -> Vec<usize> {
+    let (dir, mut found, mut from) = (dir.as_os_str().as_bytes(), Vec::new(), 0);
+    while let Some(at) = find(&text[from..], dir).map(|at| from + at) {
+        from = at + dir.len();
+        let is = |byte: Option<&u8>, or| {
+            byte.is_none_or(|byte| *byte == or || SEPARATORS.contains(byte))
+        };
+        if is(text[..at].last(), b'=') && is(text.get(from), b'/') {
+            found.push(at);
+        }
+    }
+    found
 }
 
 fn find(text: &[u8], part: &[u8]) -> Option<usize> {

@@ -7,7 +7,6 @@
 //!
 //! let store = LxcPath::new("/srv/store1/containers")?;
 //! let spec = CreateSpec::new(ContainerName::new("m1")?)
-//!     .system_defaults()
 //!     .config("lxc.net.0.type", "empty")
 //!     .tree("/srv/images/debian");
 //! let m1 = Container::create(&store, spec, Duration::from_secs(60))?.done()?;
@@ -65,8 +64,8 @@
 //! # What runs where
 //!
 //! Queries ([`Container::state`], [`Container::init_pidfd`], configuration
-//! items) are calls into liblxc in this process; they do not fork. Everything
-//! that changes something runs in a **helper process**, a small program that is
+//! items) are calls into liblxc in this process; they do not fork. Clones, snapshots, restores, renames and deletions of
+//! root file systems that are directories are this crate's own work, on a thread. Every other change runs in a **helper process**, a small program that is
 //! embedded in the crate and executed from memory. For these functions liblxc
 //! forks and continues to work in the child, which is not safe in a program
 //! with threads. It waits for its children itself, which fails in a program
@@ -119,6 +118,9 @@ mod config_file;
 mod container;
 mod copied;
 mod create;
+mod dependents;
+mod destroy;
+mod edits;
 mod ended;
 mod error;
 mod events;
@@ -127,9 +129,11 @@ mod foreground;
 #[cfg(feature = "unstable-fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
+mod hooks;
 mod idmap;
 mod include;
 mod interactive;
+mod job;
 mod keys;
 pub mod layout;
 mod legacy;
@@ -146,6 +150,8 @@ mod path;
 mod populate;
 mod prepared;
 mod reaper;
+mod rename;
+mod restore;
 mod rootfs;
 mod runner;
 mod shift;
@@ -153,11 +159,13 @@ mod snapshot;
 mod start_lock;
 mod state;
 mod stats;
+mod storage;
 mod sys;
 mod template;
 mod trace;
 mod tree;
 mod wire;
+mod worker;
 
 pub use attach::{AttachChild, AttachCommand, AttachOutput, Namespace};
 pub use autostart::{Autostart, ToStart, autostart};
@@ -183,8 +191,9 @@ pub use log::{LogLevel, LogLine};
 pub use modernize::{Change, ChangeKind};
 pub use path::{ContainerName, LxcPath, global_config_item};
 pub use prepared::PreparedCall;
+pub use restore::RestoreOptions;
 pub use rootfs::Rootfs;
-pub use snapshot::{RestoreOptions, SnapshotOptions};
+pub use snapshot::SnapshotOptions;
 pub use state::{Outcome, State, Unknown};
 pub use stats::{CpuStats, IoStats, MemoryStats, NetworkStats, Stats};
 pub use sys::Version;

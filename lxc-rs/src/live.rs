@@ -105,7 +105,10 @@ impl Container {
         let is_missing = || {
             let left = deadline.saturating_sub(begun.elapsed()).max(GRACE);
             let read = move |client: &Client| Ok(client.running()?.cgroup_item(&name));
-            matches!(self.client(CALL).within(left, read), Ok(Some(None)))
+            matches!(
+                self.client(CALL).within("state", left, read),
+                Ok(Some(None))
+            )
         };
         set.map_err(|error| match error.kind() {
             ErrorKind::Refused => match is_missing() {
@@ -210,7 +213,7 @@ impl Container {
     }
 
     /// Creates a device node inside the container, with the path and numbers
-    /// that it has on the host, and allows its cgroup to use it. It disappears
+    /// that it has on the host, and allows its cgroup to use it, beside the devices that it could use before. It disappears
     /// when the container stops.
     ///
     /// # Errors
@@ -248,15 +251,29 @@ impl Container {
     ///
     /// [`ErrorKind::NotRunning`]; [`ErrorKind::Unsupported`] if the container
     /// is not configured to share a directory with the host (`lxc.mount.auto =
-    /// shmounts:…`); [`ErrorKind::Refused`].
+    /// shmounts:…`); [`ErrorKind::InvalidInput`] for flags that a bind mount cannot have; [`ErrorKind::Io`];
+    /// [`ErrorKind::Refused`].
     pub fn mount(&self, mount: &Mount, deadline: Duration) -> Result<Outcome> {
         const CALL: &str = "mount";
+        let attributes = mount.bind_attributes().map_err(|flags| {
+            let detail = format!(
+                "a bind mount cannot have the flags {flags:#x}: mount its source with them"
+            );
+            self.error(CALL, ErrorKind::InvalidInput, detail)
+        })?;
         let verb = Verb::Mount {
+            attributes,
             mount: wire::Mount {
+                // The helper changes its namespace, and with it its working directory.
                 source: mount
                     .source
                     .as_deref()
-                    .map(|source| self.bytes(CALL, source))
+                    .map(|source| {
+                        self.bytes(
+                            CALL,
+                            std::path::absolute(source).as_deref().unwrap_or(source),
+                        )
+                    })
                     .transpose()?,
                 target: self.bytes(CALL, &mount.target)?,
                 kind: mount
@@ -503,7 +520,32 @@ impl Mount {
         }
     }
 
-    /// Adds flags of mount(2).
+    /// The `MOUNT_ATTR_*` flags that a bind mount needs, or the flags that it cannot have.
+    fn bind_attributes(&self) -> Result<u64, u64> {
+        const MS_NOSYMFOLLOW: u64 = 0x100;
+        const ATTRIBUTES: [(u64, u64); 7] = [
+            (libc::MS_RDONLY, libc::MOUNT_ATTR_RDONLY),
+            (libc::MS_NOSUID, libc::MOUNT_ATTR_NOSUID),
+            (libc::MS_NODEV, libc::MOUNT_ATTR_NODEV),
+            (libc::MS_NOEXEC, libc::MOUNT_ATTR_NOEXEC),
+            (libc::MS_NOATIME, libc::MOUNT_ATTR_NOATIME),
+            (libc::MS_NODIRATIME, libc::MOUNT_ATTR_NODIRATIME),
+            (MS_NOSYMFOLLOW, libc::MOUNT_ATTR_NOSYMFOLLOW),
+        ];
+        if self.flags & libc::MS_BIND == 0 {
+            return Ok(0);
+        }
+        let mut rest = self.flags & !(libc::MS_BIND | libc::MS_REC | libc::MS_SILENT);
+        let mut attributes = 0;
+        for (flag, attribute) in ATTRIBUTES {
+            attributes |= if rest & flag == 0 { 0 } else { attribute };
+            rest &= !flag;
+        }
+        if rest == 0 { Ok(attributes) } else { Err(rest) }
+    }
+
+    /// Adds flags of mount(2). A bind mount takes `MS_REC`, and since Linux 5.12 `MS_RDONLY`, `MS_NOSUID`, `MS_NODEV`,
+    /// `MS_NOEXEC`, `MS_NOATIME`, `MS_NODIRATIME` and `MS_NOSYMFOLLOW`, which also apply to the mounts below it.
     pub fn flags(mut self, flags: u64) -> Self {
         self.flags |= flags;
         self

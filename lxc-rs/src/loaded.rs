@@ -58,10 +58,6 @@ impl Loaded {
         accepted
     }
 
-    pub(crate) fn save_config(&self, file: &CStr) -> bool {
-        self.object.save_config(file)
-    }
-
     /// Also needed if the item is empty: clearing it leaves the file open.
     fn close_log(&mut self) {
         let value = self.object.config_item(LOG_FILE).unwrap_or_default();

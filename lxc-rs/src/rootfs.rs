@@ -1,16 +1,13 @@
 //! A container's root file system: its path and its driver.
-#![allow(unsafe_code, reason = "one ioctl of Btrfs")]
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File};
+use std::fs::Metadata;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use nix::errno::Errno;
-use nix::sys::statfs::{BTRFS_SUPER_MAGIC, statfs};
+use btrfs_ops::{Listed, Scope, Subvolume};
 
 use crate::config_file::ConfigFile;
 use crate::include::Expanded;
@@ -82,44 +79,25 @@ impl Rootfs {
         layers.map(|it| Path::new(OsStr::from_bytes(it))).collect()
     }
 
-    /// The lower directory of an overlay, and the directory with the
-    /// container's own files or changes. `None` for other drivers, and for an
-    /// overlay with more than two directories.
-    pub(crate) fn parts(&self) -> Option<(Option<PathBuf>, PathBuf)> {
-        match self.driver.as_deref() {
-            None | Some("dir") => Some((None, self.path.clone())),
-            Some("overlay" | "overlayfs") => {
-                let bytes = self.path.as_os_str().as_bytes();
-                let mut parts = bytes.split(|byte| *byte == b':');
-                let path = |bytes: &[u8]| PathBuf::from(OsStr::from_bytes(bytes));
-                match (parts.next(), parts.next(), parts.next()) {
-                    (Some(lower), Some(upper), None) => Some((Some(path(lower)), path(upper))),
-                    _ => None,
-                }
-            }
-            _ => None,
-        }
-    }
-
     /// Whether the path is a Btrfs subvolume.
     #[must_use]
     pub fn is_subvolume(&self) -> bool {
         is_subvolume(&self.path)
     }
 
-    /// The number of subvolumes inside this one. Btrfs snapshots, and so LXC's,
+    /// The number of subvolumes inside this one. The snapshots of LXC's own programs
     /// do not contain them, but have empty directories in their place.
     ///
     /// # Errors
     ///
-    /// The errno of the query; `ENOTTY` if it is not on Btrfs.
+    /// If the path is no subvolume, or cannot be read.
     ///
     /// # Kernel support
     ///
     /// 4.18.
-    #[doc(alias = "BTRFS_IOC_GET_SUBVOL_ROOTREF")]
     pub fn nested_subvolumes(&self) -> io::Result<usize> {
-        nested_subvolumes(&self.path)
+        let listing = btrfs_ops::list(Subvolume::open(&self.path)?, Scope::Below)?;
+        Ok(listing.subvolumes.len() + listing.unreachable.len())
     }
 
     /// The value for a configuration: driver, colon, path.
@@ -152,50 +130,34 @@ impl Rootfs {
 }
 
 pub(crate) fn is_subvolume(path: &Path) -> bool {
-    let btrfs = statfs(path).is_ok_and(|info| info.filesystem_type() == BTRFS_SUPER_MAGIC);
-    btrfs && fs::metadata(path).is_ok_and(|meta| meta.is_dir() && meta.ino() == SUBVOLUME_ROOT)
+    btrfs_ops::is_subvolume(path).unwrap_or(false)
 }
 
-/// `struct btrfs_ioctl_get_subvol_rootref_args`, linux/btrfs.h.
-#[repr(C)]
-struct RootRefs {
-    /// In and out: the smallest id to return.
-    least: u64,
-    /// Ids of the subvolume and of the directory that contains it.
-    refs: [[u64; 2]; 255],
-    count: u8,
-    unused: [u8; 7],
+pub(crate) fn has_root_inode(metadata: &Metadata) -> bool {
+    metadata.is_dir() && metadata.ino() == SUBVOLUME_ROOT
 }
 
-const _: () = assert!(size_of::<RootRefs>() == 4096);
+/// Whether it is the empty directory that a Btrfs snapshot has in the place of a nested subvolume.
+pub(crate) fn is_placeholder(path: &Path) -> bool {
+    /// `BTRFS_EMPTY_SUBVOL_DIR_OBJECTID`, btrfs_tree.h.
+    const PLACEHOLDER: u64 = 2;
+    path.symlink_metadata()
+        .is_ok_and(|metadata| metadata.ino() == PLACEHOLDER)
+}
 
-nix::ioctl_readwrite!(btrfs_subvolume_refs, 0x94, 61, RootRefs);
-
-fn nested_subvolumes(path: &Path) -> io::Result<usize> {
-    let dir = File::open(path)?;
-    let mut refs = RootRefs {
-        least: 0,
-        refs: [[0; 2]; 255],
-        count: 0,
-        unused: [0; 7],
-    };
-    let mut found = 0;
-    loop {
-        // SAFETY: reads and writes one `RootRefs`, whose size is asserted above.
-        let asked = unsafe { btrfs_subvolume_refs(dir.as_raw_fd(), &mut refs) };
-        found += usize::from(refs.count);
-        match asked {
-            // There are more than fit; `least` now follows the last one.
-            Err(Errno::EOVERFLOW) if refs.count > 0 => {}
-            Err(error) => return Err(error.into()),
-            Ok(_) => return Ok(found),
-        }
+/// The subvolumes inside the subvolume `path`; none if it is something else.
+pub(crate) fn nested(path: &Path) -> io::Result<Vec<Listed>> {
+    match is_subvolume(path) {
+        true => Ok(btrfs_ops::list(Subvolume::open(path)?, Scope::Below)?.subvolumes),
+        false => Ok(Vec::new()),
     }
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -1,4 +1,5 @@
-//! Lets one start of a container run at a time. liblxc only excludes those with the same spelling of the lxcpath.
+//! Lets one start of a container, or one change of its files, run at a time. liblxc only excludes starts with the same
+//! spelling of the lxcpath.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;
@@ -7,7 +8,6 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::{Duration, Instant};
 
 use crate::container::Container;
-use crate::ended::BEING_STARTED;
 use crate::error::{ErrorKind, Result};
 
 /// An abstract socket that is named after the container's directory. It needs no file, and ends with its process.
@@ -18,7 +18,7 @@ pub(crate) struct StartLock {
 }
 
 impl Container {
-    /// Waits for another start to end, whether it succeeds or not.
+    /// Waits for another start or change to end, whether it succeeds or not.
     pub(crate) fn lock_start(&self, call: &'static str, deadline: Duration) -> Result<StartLock> {
         let begun = Instant::now();
         let locked = |_socket| StartLock {
@@ -38,9 +38,10 @@ impl Container {
                     return Err(self.io(call, "cannot exclude other starts", error));
                 }
                 Err(_) if begun.elapsed() >= deadline => {
-                    return Err(self.error(call, ErrorKind::Timeout, BEING_STARTED));
+                    let detail = "another start or change of it is in progress";
+                    return Err(self.error(call, ErrorKind::Timeout, detail));
                 }
-                Err(_) => std::thread::sleep(Duration::from_millis(20)),
+                Err(_) => std::thread::sleep(Duration::from_millis(5)),
             }
         }
     }

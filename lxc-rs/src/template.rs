@@ -11,8 +11,8 @@ use crate::container::Container;
 use crate::create::set;
 use crate::ended::{outcome, run};
 use crate::error::{Error, ErrorKind, Result};
-use crate::files::exists;
-use crate::partial::marker;
+use crate::files::{exists, flush};
+use crate::partial::free_name;
 use crate::path::{ContainerName, LxcPath};
 use crate::state::Outcome;
 use crate::wire::{self, Edit, Verb};
@@ -148,7 +148,7 @@ impl Container {
     ///
     /// If it fails, the error's log contains the template's output. At the
     /// deadline the template is killed; opening the incomplete container gives
-    /// [`ErrorKind::PartialCreate`] from then on.
+    /// [`ErrorKind::PartialCreate`] until it is created again.
     ///
     /// # Errors
     ///
@@ -188,18 +188,17 @@ impl Container {
         if template.backing == Backing::Btrfs {
             config::refuse_ignored(&call.edits, |kind, detail| call.error(kind, detail))?;
         }
-        marker::refuse(CALL, lxcpath, &template.name)?;
-        let dir = lxcpath.container_dir(&template.name);
-        if exists(&dir) {
-            let detail = format!("{} is there already", dir.display());
-            return Err(call.error(ErrorKind::AlreadyDefined, detail));
+        if let Some(unknown) = free_name(CALL, lxcpath, &template.name, deadline)? {
+            return Ok(Outcome::Unknown(unknown));
         }
+        let dir = lxcpath.container_dir(&template.name);
         let created = run(&call).and_then(|ended| outcome::<()>(&call, ended));
         match created {
             Ok(Outcome::Done(())) => {
                 let made = Self::open_for(CALL, lxcpath, template.name.clone())
                     .map_err(Error::after_change)?;
-                made.flush(CALL).map_err(Error::after_change)?;
+                flush(&dir)
+                    .map_err(|error| made.io(CALL, "flushing failed", error).after_change())?;
                 Ok(Outcome::Done(made))
             }
             Ok(Outcome::Unknown(unknown)) => Ok(Outcome::Unknown(unknown)),

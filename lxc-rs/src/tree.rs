@@ -19,14 +19,20 @@ use crate::wire::Owner;
 pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<Vec<Owner>> {
     let (from, to) = (Dir::open(from)?, Dir::open(to)?);
     let mut deferred = Deferred::default();
-    let mut copied = match ordinary_user() {
-        true => confined_fs::copy(&from, &to, &mut deferred)?,
-        false => confined_fs::copy(&from, &to, &mut ())?,
-    };
-    copied.locks.apply(&to, &mut copied.lost);
+    match ordinary_user() {
+        true => copy_with(&from, &to, &mut deferred)?,
+        false => copy_with(&from, &to, &mut ())?,
+    }
+    deferred.with_all_names(&to)
+}
+
+/// Fails if the copy lacks anything.
+pub(crate) fn copy_with(from: &Dir, to: &Dir, destination: &mut dyn Destination) -> io::Result<()> {
+    let mut copied = confined_fs::copy(from, to, destination)?;
+    copied.locks.apply(to, &mut copied.lost);
     match copied.lost.first() {
         Some(loss) => Err(io::Error::other(format!("cannot copy {loss}"))),
-        None => deferred.with_all_names(&to),
+        None => Ok(()),
     }
 }
 

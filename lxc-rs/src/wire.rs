@@ -175,32 +175,27 @@ wire_enum! {
         /// Makes a container on a new Btrfs subvolume.
         10 Create,
         11 Destroy,
-        /// Snapshots first, then the container.
-        12 DestroyAll,
+        12 Hooks { hooks: Hooks },
         /// Reboot signal, then wait until another init runs.
         13 Reboot,
         /// Start in the foreground: the helper is the monitor until the
         /// container ends.
         14 Foreground { launch: Launch },
-        15 Snapshot,
-        16 SnapshotDestroy { snapshot: Bytes },
-        17 Restore { restore: Restore },
-        18 Clone { clone: Clone },
-        19 Template { template: Template },
-        20 CgroupSet { key: Bytes, value: Bytes },
-        21 Interfaces,
-        22 Addresses { interface: Option<Bytes>, family: Option<Bytes>, scope: i32 },
-        23 AttachInterface { device: Bytes, inside: Option<Bytes> },
-        24 DetachInterface { device: Bytes, outside: Option<Bytes> },
-        25 AddDevice { device: Bytes },
-        26 RemoveDevice { device: Bytes },
-        27 Mount { mount: Mount },
-        28 Umount { target: Bytes, flags: u64 },
-        29 Checkpoint { dir: Bytes, stop: bool, verbose: bool },
-        30 Resume { dir: Bytes, verbose: bool },
-        31 SnapshotDestroyAll,
+        15 Clone { clone: Clone },
+        16 Template { template: Template },
+        17 CgroupSet { key: Bytes, value: Bytes },
+        18 Interfaces,
+        19 Addresses { interface: Option<Bytes>, family: Option<Bytes>, scope: i32 },
+        20 AttachInterface { device: Bytes, inside: Option<Bytes> },
+        21 DetachInterface { device: Bytes, outside: Option<Bytes> },
+        22 AddDevice { device: Bytes },
+        23 RemoveDevice { device: Bytes },
+        24 Mount { mount: Mount, attributes: u64 },
+        25 Umount { target: Bytes, flags: u64 },
+        26 Checkpoint { dir: Bytes, stop: bool, verbose: bool },
+        27 Resume { dir: Bytes, verbose: bool },
         /// Only loads liblxc; the call itself is another request.
-        32 Load,
+        28 Load,
     }
 }
 
@@ -258,16 +253,15 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// Restores a root file system from a snapshot.
-    Restore {
-        /// Subvolume of the snapshot; `None` if a copy already exists at
-        /// `aside`.
-        from: Option<Bytes>,
-        rootfs: Bytes,
-        /// The temporary place for the new subvolume, and then for the old one.
-        aside: Bytes,
-        config_file: Bytes,
-        config: Bytes,
+    /// Scripts to run.
+    Hooks {
+        /// Command lines for the shell, to which the arguments are added.
+        scripts: Vec<Bytes>,
+        arguments: Vec<Bytes>,
+        /// Each is `NAME=value`.
+        env: Vec<Bytes>,
+        /// What is mounted for them, in a mount namespace of their own.
+        mount: Option<Mount>,
     }
 }
 
@@ -322,7 +316,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// A mount inside a running container.
+    /// The arguments of mount(2).
     Mount {
         source: Option<Bytes>,
         target: Bytes,
@@ -374,9 +368,8 @@ wire_enum! {
         /// The helper's own deadline passed, with the last known state.
         4 TimedOut { state: Bytes },
         5 Failed { failure: Failure },
-        /// The number or list that liblxc returned.
-        6 Number { number: i32 },
-        7 List { list: Vec<Bytes> },
+        /// The list that liblxc returned.
+        6 List { list: Vec<Bytes> },
     }
 }
 
@@ -403,6 +396,8 @@ wire_enum! {
         8 File { what: Bytes, errno: i32 },
         /// It would use this machine's root file system.
         9 HostRootfs { path: Bytes },
+        /// A hook failed, with this wait status.
+        10 Hook { script: Bytes, status: i32 },
     }
 }
 
@@ -546,7 +541,7 @@ mod tests {
             ..Attach::default()
         };
         let verbs = all::<Verb>();
-        assert_eq!(verbs.len(), 33);
+        assert_eq!(verbs.len(), 29);
         for verb in verbs.into_iter().chain([
             Verb::Attach { attach },
             Verb::Start {

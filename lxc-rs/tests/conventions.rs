@@ -84,7 +84,14 @@ fn errors_name_call_and_object_and_convert_to_io_errors() {
 #[test]
 fn a_rename_that_fails_half_way_may_have_taken_effect() {
     let (dir, m1) = stopped_container();
-    fs::remove_file(m1.config_file()).unwrap();
+    // The fstab is read after the directory was renamed, and this one is too large.
+    let fstab = m1.dir().join("fstab");
+    fs::File::create(&fstab).unwrap().set_len(1 << 30).unwrap();
+    fs::write(
+        m1.config_file(),
+        format!("lxc.mount.fstab = {}\n", fstab.display()),
+    )
+    .unwrap();
     let error = m1.rename("m2".parse().unwrap(), LONG).unwrap_err();
     assert!(error.may_have_taken_effect(), "{error}");
     assert!(dir.path().join("m2").exists());

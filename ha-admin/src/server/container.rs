@@ -159,7 +159,7 @@ pub(super) fn build(cluster: &Cluster, new: &CreateContainer) -> Result<()> {
     });
     if built.is_err() {
         // The first error says more, and the next run tries again.
-        let _ = remove_tree(&staging, &new.name).and_then(|()| wait_for_space(&store, CLEANING));
+        let _ = remove_tree(&staging, &new.name).map(|()| wait_for_space(&store, CLEANING));
     }
     // It fails if something is left.
     let _ = store.remove(STAGING);
@@ -257,10 +257,14 @@ fn fill(lxcpath: &LxcPath, new: &CreateContainer) -> ha_container::Result<Option
         ContainerSource::Directory(path) => (path, Import::directory),
     };
     let mut imported = None;
-    let spec = CreateSpec::new(container).populate_send(|root| -> ha_container::Result<()> {
-        imported = Some(import(source, &Dir::open(root)?, new.deadline)?);
-        Ok(())
-    });
+    // The caller writes the configuration, with its restrictions.
+    let spec =
+        CreateSpec::new(container)
+            .unconfined()
+            .populate_send(|root| -> ha_container::Result<()> {
+                imported = Some(import(source, &Dir::open(root)?, new.deadline)?);
+                Ok(())
+            });
     Container::create(lxcpath, spec, new.deadline)?.done()?;
     Ok(imported)
 }

@@ -125,41 +125,11 @@ impl Container {
         unsafe { call!(self.0, destroy() else false) }
     }
 
-    /// Destroys the snapshots and the container. liblxc refuses this for a container that never had
-    /// a snapshot, and destroys nothing then.
-    pub(crate) fn destroy_all(&self) -> bool {
-        self.snapshot_destroy_all() && self.destroy()
-    }
-
-    /// Destroys only the snapshots. It is not an error if there are none, although liblxc refuses
-    /// that.
-    pub(crate) fn snapshot_destroy_all(&self) -> bool {
-        let mut list = ptr::null_mut();
-        // SAFETY: writes one pointer, to a local.
-        let count = unsafe { call!(self.0, snapshot_list(&mut list) else -1) };
-        // SAFETY: the list was just made with this length, and nothing else uses it.
-        unsafe { free_snapshots(list, count) };
-        // SAFETY: takes the object alone.
-        count <= 0 || unsafe { call!(self.0, snapshot_destroy_all() else false) }
-    }
-
-    /// Takes a snapshot and returns its number. A comment would be passed as the path of a file to
-    /// copy, which liblxc 6.0 does not open through `/proc/self/fd`.
-    pub(crate) fn snapshot(&self) -> Result<Reply, Failure> {
-        // SAFETY: takes null for no comment.
-        let number = unsafe { call!(self.0, snapshot(ptr::null()) else -1) };
-        if number < 0 {
-            return Err(Failure::Call { code: number });
-        }
-        Ok(Reply::Number { number })
-    }
-
-    pub(crate) fn snapshot_destroy(&self, name: &CStr) -> bool {
-        // SAFETY: reads a C string.
-        unsafe { call!(self.0, snapshot_destroy(name.as_ptr()) else false) }
-    }
-
     pub(crate) fn clone_to(&self, clone: &wire::Clone) -> Result<bool, Failure> {
+        // The library has put options for rsync there.
+        let home = crate::path(&clone.lxcpath).join(crate::path(&clone.name));
+        // SAFETY: this program has one thread.
+        unsafe { std::env::set_var("HOME", home) };
         let name = crate::c_string(&clone.name)?;
         let lxcpath = crate::c_string(&clone.lxcpath)?;
         let (backing, data) = (
@@ -252,29 +222,6 @@ impl Container {
         let end = std::fs::metadata(crate::path(&file)).map_or(0, |file| file.len());
         Some(Tail { file, end })
     }
-}
-
-/// Frees a list of snapshots. Null is none.
-///
-/// # Safety
-///
-/// `snapshot_list` made this list of `count`, and it is not used afterwards.
-unsafe fn free_snapshots(list: *mut sys::lxc_snapshot, count: i32) {
-    if list.is_null() {
-        return;
-    }
-    for index in 0..usize::try_from(count).unwrap_or(0) {
-        // SAFETY: by the caller the list is `count` long. Each element has a function that frees
-        // its content, and is not used afterwards.
-        unsafe {
-            let snapshot = list.add(index);
-            if let Some(free) = (*snapshot).free {
-                free(snapshot);
-            }
-        }
-    }
-    // SAFETY: liblxc allocated it, and the caller does not use it any more.
-    unsafe { sys::free(list) };
 }
 
 /// The lines that are added to a log file from now on.

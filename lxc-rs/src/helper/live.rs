@@ -6,10 +6,17 @@ use std::ptr;
 use crate::container::Container;
 use crate::sys::{self, call};
 use crate::wire::{Failure, Reply, Verb};
-use crate::{c_string, optional, pointer, yes, zero};
+use crate::{c_string, devices, mounts, optional, pointer, yes, zero};
 
 pub(crate) fn run(container: &Container, verb: &Verb) -> Result<Reply, Failure> {
     let object = &container.0;
+    match verb {
+        Verb::CgroupSet { key, .. } if !key.starts_with(b"devices.") => {}
+        Verb::CgroupSet { .. } | Verb::AddDevice { .. } | Verb::RemoveDevice { .. } => {
+            devices::prepare_first_rule(container)?;
+        }
+        _ => {}
+    }
     match verb {
         Verb::CgroupSet { key, value } => {
             let (key, value) = (c_string(key)?, c_string(value)?);
@@ -61,20 +68,7 @@ pub(crate) fn run(container: &Container, verb: &Verb) -> Result<Reply, Failure> 
                 call!(object, remove_device_node(device.as_ptr(), ptr::null()) else false)
             })
         }
-        Verb::Mount { mount } => {
-            let (source, target) = (optional(&mount.source)?, c_string(&mount.target)?);
-            let (kind, data) = (optional(&mount.kind)?, optional(&mount.data)?);
-            let (source, kind, data) = (pointer(&source), pointer(&kind), pointer(&data));
-            let mut version = sys::lxc_mount {
-                version: sys::LXC_MOUNT_API_V1 as i32,
-            };
-            let target = target.as_ptr();
-            // SAFETY: reads C strings, of which all but the target may be null, and
-            // one `lxc_mount`.
-            zero(unsafe {
-                call!(object, mount(source, target, kind, mount.flags, data.cast(), &mut version) else -1)
-            })
-        }
+        Verb::Mount { mount, attributes } => mounts::into_container(container, mount, *attributes),
         Verb::Umount { target, flags } => {
             let target = c_string(target)?;
             let mut version = sys::lxc_mount {

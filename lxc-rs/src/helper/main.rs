@@ -20,13 +20,15 @@ mod attach;
 mod container;
 mod defaults;
 mod delivery;
+mod devices;
 mod frames;
+mod hooks;
 mod live;
 #[path = "../monitors.rs"]
 mod monitors;
+mod mounts;
 mod net;
 mod os;
-mod restore;
 #[path = "../sys/mod.rs"]
 mod sys;
 mod template;
@@ -210,20 +212,7 @@ fn serve(request: &Request, socket: &mut UnixStream) -> Result<Reply, Failure> {
             refuse_running(&container)?;
             yes(container.destroy())
         }
-        Verb::DestroyAll => {
-            refuse_running(&container)?;
-            yes(container.destroy_all())
-        }
-        Verb::Snapshot => {
-            refuse_running(&container)?;
-            container.snapshot()
-        }
-        Verb::SnapshotDestroyAll => yes(container.snapshot_destroy_all()),
-        Verb::SnapshotDestroy { snapshot } => yes(container.snapshot_destroy(&c_string(snapshot)?)),
-        Verb::Restore { restore } => {
-            refuse_running(&container)?;
-            restore::run(restore)
-        }
+        Verb::Hooks { hooks } => hooks::run(hooks),
         Verb::Clone { clone } => yes(container.clone_to(clone)?),
         Verb::CgroupSet { .. }
         | Verb::Interfaces

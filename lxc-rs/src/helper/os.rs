@@ -3,9 +3,7 @@
 use std::ffi::{CStr, CString, c_char, c_int, c_long, c_short, c_uint, c_ulong, c_void};
 use std::fs::File;
 use std::io;
-use std::marker::PhantomData;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
-use std::path::Path;
 use std::time::Duration;
 
 use crate::wire;
@@ -14,7 +12,7 @@ unsafe extern "C" {
     fn fcntl(fd: c_int, command: c_int, ...) -> c_int;
     fn prctl(option: c_int, ...) -> c_int;
     fn syslog(priority: c_int, format: *const c_char, ...);
-    fn syscall(number: c_long, ...) -> c_long;
+    pub(crate) fn syscall(number: c_long, ...) -> c_long;
     fn poll(fds: *mut PollFd, count: c_ulong, timeout: c_int) -> c_int;
     fn waitpid(pid: c_int, status: *mut c_int, options: c_int) -> c_int;
     fn kill(pid: c_int, signal: c_int) -> c_int;
@@ -25,13 +23,6 @@ unsafe extern "C" {
     fn setsid() -> c_int;
     fn dup2(from: c_int, to: c_int) -> c_int;
     fn ioctl(fd: c_int, request: c_ulong, ...) -> c_int;
-    fn renameat2(
-        from_dir: c_int,
-        from: *const c_char,
-        to_dir: c_int,
-        to: *const c_char,
-        flags: c_uint,
-    ) -> c_int;
 }
 
 /// `struct pollfd`, poll.h.
@@ -53,8 +44,6 @@ const SIGKILL: c_int = 9;
 const SYS_PIDFD_OPEN: c_long = 434;
 const SYS_CLOSE_RANGE: c_long = 436;
 const CLOSE_RANGE_CLOEXEC: c_uint = 4;
-
-const RENAME_EXCHANGE: c_uint = 2;
 
 /// Leaves the caller's terminal, and makes standard input the controlling terminal if it is one.
 pub(crate) fn new_session() {
@@ -81,73 +70,7 @@ pub(crate) fn replace_stream(number: RawFd, stream: BorrowedFd<'_>) -> bool {
     unsafe { dup2(stream.as_raw_fd(), number) == number }
 }
 
-/// `struct btrfs_ioctl_vol_args_v2`, linux/btrfs.h.
-#[repr(C)]
-struct VolArgsV2 {
-    fd: i64,
-    transid: u64,
-    flags: u64,
-    unused: [u64; 4],
-    name: [u8; 4040],
-}
-
-/// `struct btrfs_ioctl_vol_args`, linux/btrfs.h.
-#[repr(C)]
-struct VolArgs {
-    fd: i64,
-    name: [u8; 4088],
-}
-
-const _: () = assert!(size_of::<VolArgsV2>() == 4096 && size_of::<VolArgs>() == 4096);
-
-/// The number of a Btrfs request, with the structure that it reads as its type.
-struct Request<T> {
-    number: c_ulong,
-    argument: PhantomData<T>,
-}
-
-impl<T> Request<T> {
-    /// `_IOW(0x94, nr, T)`: in the form of most architectures, or of those with
-    /// one more direction bit.
-    const fn write(nr: c_ulong) -> Self {
-        let direction = if cfg!(any(
-            target_arch = "mips",
-            target_arch = "mips64",
-            target_arch = "powerpc",
-            target_arch = "powerpc64",
-            target_arch = "sparc64"
-        )) {
-            4 << 29
-        } else {
-            1 << 30
-        };
-        Self {
-            number: direction | ((size_of::<T>() as c_ulong) << 16) | (0x94 << 8) | nr,
-            argument: PhantomData,
-        }
-    }
-}
-
-/// `BTRFS_IOC_SNAP_CREATE_V2`
-const SNAP_CREATE_V2: Request<VolArgsV2> = Request::write(23);
-/// `BTRFS_IOC_SNAP_DESTROY`
-const SNAP_DESTROY: Request<VolArgs> = Request::write(15);
-
-/// Calls a request.
-///
-/// # Safety
-///
-/// `T` must be the structure that the header defines for this request.
-unsafe fn request<T>(fd: BorrowedFd<'_>, request: Request<T>, arguments: &T) -> io::Result<()> {
-    let arguments: *const T = arguments;
-    // SAFETY: by the caller the kernel reads one `T`.
-    match unsafe { ioctl(fd.as_raw_fd(), request.number, arguments) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
-/// Redirects the output of a template to the log.
+/// Redirects the output of a template or hook to the log.
 pub(crate) fn log_output() {
     let log = format!("/proc/self/fd/{}", wire::LOG);
     let Ok(log) = File::options().append(true).open(log) else {
@@ -156,73 +79,6 @@ pub(crate) fn log_output() {
     for number in 1..3 {
         // SAFETY: replaces standard output and error, which have no owner here.
         unsafe { dup2(log.as_raw_fd(), number) };
-    }
-}
-
-fn c_path(path: &Path) -> io::Result<CString> {
-    Ok(CString::new(path.as_os_str().as_encoded_bytes())?)
-}
-
-/// Splits a path into its directory, opened, and the name in it.
-fn parent(path: &Path) -> io::Result<(File, &[u8])> {
-    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
-        return Err(io::ErrorKind::InvalidInput.into());
-    };
-    Ok((File::open(dir)?, name.as_encoded_bytes()))
-}
-
-/// Makes a writable Btrfs snapshot of `from` at `to`. It is on disk when this
-/// returns.
-pub(crate) fn snapshot(from: &Path, to: &Path) -> io::Result<()> {
-    let source = File::open(from)?;
-    let (dir, name) = parent(to)?;
-    let mut args = VolArgsV2 {
-        fd: source.as_raw_fd().into(),
-        transid: 0,
-        flags: 0,
-        unused: [0; 4],
-        name: [0; 4040],
-    };
-    let room = args.name.get_mut(..name.len());
-    room.ok_or(io::ErrorKind::InvalidInput)?
-        .copy_from_slice(name);
-    // SAFETY: reads one `VolArgsV2`, whose size is asserted above; the name
-    // is a file name, at most 255 bytes, and the rest of it is zero.
-    unsafe { request(dir.as_fd(), SNAP_CREATE_V2, &args) }
-}
-
-/// Exchanges two paths.
-pub(crate) fn exchange(one: &Path, other: &Path) -> io::Result<()> {
-    let (one, other) = (c_path(one)?, c_path(other)?);
-    // AT_FDCWD: both are absolute.
-    let here = -100;
-    // SAFETY: two C strings that live during the call.
-    let done = unsafe { renameat2(here, one.as_ptr(), here, other.as_ptr(), RENAME_EXCHANGE) };
-    match done {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
-/// Deletes a subvolume; if it contains subvolumes, deletes these and all files
-/// one by one. It is not an error if it does not exist.
-pub(crate) fn delete_tree(path: &Path) -> io::Result<()> {
-    if path.symlink_metadata().is_err() {
-        return Ok(());
-    }
-    let (dir, name) = parent(path)?;
-    let mut args = VolArgs {
-        fd: 0,
-        name: [0; 4088],
-    };
-    let room = args.name.get_mut(..name.len());
-    room.ok_or(io::ErrorKind::InvalidInput)?
-        .copy_from_slice(name);
-    // SAFETY: reads one `VolArgs`, whose size is asserted above; the name is
-    // a file name, at most 255 bytes, and the rest of it is zero.
-    match unsafe { request(dir.as_fd(), SNAP_DESTROY, &args) } {
-        Ok(()) => Ok(()),
-        Err(_) => std::fs::remove_dir_all(path),
     }
 }
 

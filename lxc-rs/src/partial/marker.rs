@@ -11,6 +11,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::files::exists;
 use crate::path::{ContainerName, LxcPath};
 
+pub(crate) const MARKER: &str = "partial";
+
 /// The state of a creation that is marked by a file `partial`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -47,13 +49,7 @@ pub fn find(lxcpath: &LxcPath, name: &ContainerName) -> Result<Option<Partial>> 
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(failed(error)),
     };
-    let mut lock = libc::flock {
-        l_type: libc::F_WRLCK as libc::c_short,
-        l_whence: libc::SEEK_SET as libc::c_short,
-        l_start: 0,
-        l_len: 0,
-        l_pid: 0,
-    };
+    let mut lock = whole_file();
     fcntl(opened.as_fd(), FcntlArg::F_OFD_GETLK(&mut lock))
         .map_err(|error| failed(error.into()))?;
     let free = lock.l_type == libc::F_UNLCK as libc::c_short;
@@ -62,6 +58,17 @@ pub fn find(lxcpath: &LxcPath, name: &ContainerName) -> Result<Option<Partial>> 
     } else {
         Partial::Ongoing
     }))
+}
+
+/// The lock that liblxc takes.
+pub(crate) fn whole_file() -> libc::flock {
+    libc::flock {
+        l_type: libc::F_WRLCK as libc::c_short,
+        l_whence: libc::SEEK_SET as libc::c_short,
+        l_start: 0,
+        l_len: 0,
+        l_pid: 0,
+    }
 }
 
 /// An error if there is a `partial` file.
@@ -81,6 +88,6 @@ pub(crate) fn refuse(call: &'static str, lxcpath: &LxcPath, name: &ContainerName
 }
 
 /// The file that marks a running creation.
-pub(crate) fn partial_file(lxcpath: &LxcPath, name: &ContainerName) -> PathBuf {
-    lxcpath.container_dir(name).join("partial")
+fn partial_file(lxcpath: &LxcPath, name: &ContainerName) -> PathBuf {
+    lxcpath.container_dir(name).join(MARKER)
 }

@@ -230,12 +230,6 @@ impl Object {
         // SAFETY: reads a C string.
         unsafe { call!(self, load_config(file.as_ptr()) else false) }
     }
-
-    /// Writes the configuration to `file`, in place and without a flush.
-    pub(crate) fn save_config(&self, file: &CStr) -> bool {
-        // SAFETY: reads a C string.
-        unsafe { call!(self, save_config(file.as_ptr()) else false) }
-    }
 }
 
 /// Calls for the length first, then for the text. The length does not include the NUL after the

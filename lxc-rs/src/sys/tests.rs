@@ -193,8 +193,9 @@ fn stub(dir: &Path, version: &str, bytes: usize) -> Option<CString> {
         .filter(|(_, offset)| offset + size_of::<usize>() <= bytes)
         .map(|(slot, offset)| match *slot {
             "state" => format!("put(c, {offset}, state);\n"),
-            "is_defined" | "set_config_item" | "clear_config_item" | "save_config"
-            | "set_timeout" => format!("put(c, {offset}, yes);\n"),
+            "is_defined" | "set_config_item" | "clear_config_item" | "set_timeout" => {
+                format!("put(c, {offset}, yes);\n")
+            }
             "get_config_item" => format!("put(c, {offset}, item);\n"),
             "get_running_config_item" => format!("put(c, {offset}, nothing);\n"),
             "console_log" => format!("put(c, {offset}, log);\n"),
@@ -297,7 +298,6 @@ fn no_struct_member_is_read_that_the_loaded_liblxc_lacks() {
         assert_eq!(refused(object.init_pidfd()), Some(1));
         assert!(object.set_config_item(c"a", c"b"));
         assert!(object.clear_config_item(c"a"));
-        assert!(object.save_config(c"/dev/null"));
         assert_eq!(object.config_item(c"known").unwrap(), b"value");
         assert_eq!(object.config_item(c"unknown"), None);
         assert_eq!(object.cgroup_item(c"any"), None);

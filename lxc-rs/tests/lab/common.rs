@@ -231,6 +231,7 @@ pub(crate) fn name(name: &str) -> ContainerName {
 
 pub(crate) fn spec(name: &ContainerName) -> CreateSpec<'static> {
     CreateSpec::new(name.clone())
+        .unconfined()
         .config("lxc.mount.auto", "proc:mixed sys:ro")
         .config("lxc.signal.halt", "SIGUSR1")
         .config("lxc.net.0.type", "empty")

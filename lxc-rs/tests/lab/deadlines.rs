@@ -75,9 +75,15 @@ fn inner_every_call_returns_by_its_deadline_while_the_monitor_hangs() {
     let (clone, restore) = (CloneOptions::new(), RestoreOptions::new());
     let again = || Container::open(&store, "m1").unwrap();
 
+    let threads = || fs::read_dir("/proc/self/task").unwrap().count();
     let monitors = [&m1, &m2, &m3].map(monitor_of);
     let signal = |signal| monitors.map(|monitor| kill(monitor, signal).unwrap());
     signal(Signal::SIGSTOP);
+    let before = threads();
+    for _ in 0..30 {
+        done(m2.query_within(SHORT / 100, Container::stats)).unwrap_err();
+    }
+    assert!(threads() <= before + 1, "queries to a hung monitor pile up");
     let parallel: Vec<Row<'_>> = rows! {
         "Container::state_within" Unchanged done(m1.state_within(SHORT));
         "Container::query_within" Unchanged done(m1.query_within(SHORT, Container::stats));
@@ -87,17 +93,16 @@ fn inner_every_call_returns_by_its_deadline_while_the_monitor_hangs() {
         "Container::addresses" Unchanged done(m1.addresses(None, SHORT));
         "Container::clone_to" Unchanged done(m1.clone_to(name("m5"), &clone, SHORT));
         "Container::rename" Unchanged done(again().rename(name("m5"), SHORT));
-        "Container::start" Uncertain done(m1.start(&options, SHORT));
         "Container::start_foreground" Uncertain m2.start_foreground(&options, SHORT).map(drop);
         "Container::shutdown" Uncertain done(m1.shutdown(SHORT));
         "Container::stop" Uncertain done(m1.stop(SHORT));
         "Container::reboot" Uncertain done(m1.reboot(SHORT));
         "Container::freeze" Uncertain done(m1.freeze(SHORT));
         "Container::unfreeze" Uncertain done(m1.unfreeze(SHORT));
-        "Container::destroy" Uncertain done(again().destroy(SHORT));
-        "Container::destroy_with_snapshots" Uncertain done(again().destroy_with_snapshots(SHORT));
-        "Container::snapshot" Uncertain done(m1.snapshot(&snapshot, SHORT));
-        "Container::restore_snapshot" Uncertain done(m1.restore_snapshot("snap0", &restore, SHORT));
+        "Container::destroy" Unchanged done(again().destroy(SHORT));
+        "Container::destroy_with_snapshots" Unchanged done(again().destroy_with_snapshots(SHORT));
+        "Container::snapshot" Unchanged done(m1.snapshot(&snapshot, SHORT));
+        "Container::restore_snapshot" Unchanged done(m1.restore_snapshot("snap0", &restore, SHORT));
         "Container::checkpoint" Uncertain done(m1.checkpoint("/tmp", false, SHORT));
         "Container::attach_run" Uncertain done(m1.attach_run(&sleep, SHORT));
         "Container::attach_spawn" Uncertain m1.attach_spawn(&sleep, null(), SHORT).map(drop);
@@ -109,7 +114,7 @@ fn inner_every_call_returns_by_its_deadline_while_the_monitor_hangs() {
         "Container::mount" Uncertain done(m1.mount(&Mount::new("tmpfs", "/tmp"), SHORT));
         "Container::unmount" Uncertain done(m1.unmount("/tmp", 0, SHORT));
         "Container::create_from_template" Uncertain done(Container::create_from_template(&store, &template, SHORT));
-        "discard" Uncertain done(partial::discard(&store, m3.name(), SHORT));
+        "discard" Unchanged done(partial::discard(&store, m3.name(), SHORT));
         "AttachChild::wait" Normally none(child.wait(SHORT));
         "Foreground::wait" Normally none(foreground.wait(SHORT));
         "StateEvents::next" Normally none(events.next(SHORT));
@@ -117,6 +122,7 @@ fn inner_every_call_returns_by_its_deadline_while_the_monitor_hangs() {
     };
     // These would get in the way of the calls above, or of each other.
     let sequential: Vec<Row<'_>> = rows! {
+        "Container::start" Uncertain done(m1.start(&options, SHORT));
         "Container::restore_checkpoint" Uncertain done(m1.restore_checkpoint("/tmp", Duration::ZERO));
         "Container::create" Normally done(Container::create(&store, spec(&name("m6")), LONG));
         "Container::restore_snapshot_as" Normally done(m1.restore_snapshot_as("snap0", name("m7"), &clone, LONG));

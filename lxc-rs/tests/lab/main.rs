@@ -8,9 +8,11 @@ mod common;
 mod controls;
 mod deadlines;
 mod deep;
+mod effects;
 mod events;
 mod live;
 mod oracles;
+mod sequences;
 mod snapshots;
 mod spellings;
 mod stats;
@@ -74,6 +76,9 @@ const MORE: &[&str] = &[
     "live::inner_cgroup_items_and_running_config_need_a_running_container",
     "live::inner_interfaces_are_listed_and_moved_into_and_out_of_a_container",
     "live::inner_devices_and_mounts_are_added_to_a_running_container",
+    "effects::inner_a_bind_mount_has_its_flags_and_keeps_what_it_covers",
+    "effects::inner_a_device_rule_leaves_the_other_devices_usable",
+    "effects::inner_a_new_container_is_confined_unless_asked_otherwise",
     "live::inner_ttys_carry_input_and_output_and_the_console_log_is_read",
     "live::inner_reboot_replaces_init_or_has_an_unknown_outcome_if_init_ignores_the_signal",
     "live::inner_a_foreground_start_reports_the_exit_status_of_init",
@@ -134,7 +139,7 @@ fn inner_the_readme_example_starts_a_confined_container() {
 
     // Its container is confined.
     const CAP_SYS_MODULE: u64 = 1 << 16;
-    let spec = CreateSpec::new(name("m1")).system_defaults().tree(image);
+    let spec = CreateSpec::new(name("m1")).tree(image);
     let m1 = Container::create(&store, spec, LONG)
         .unwrap()
         .done()
@@ -824,7 +829,7 @@ fn inner_create_copies_the_tree_or_fails_and_leaves_nothing() {
 
     // The name is in use, by a container or by anything else.
     for taken in ["m1", "m2"] {
-        fs::create_dir_all(store.as_path().join(taken)).unwrap();
+        fs::create_dir_all(store.as_path().join(taken).join("data")).unwrap();
         let error = Container::create(&store, spec(&name(taken)), LONG).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::AlreadyDefined, "{error}");
     }

@@ -71,7 +71,7 @@ fn inner_a_stopped_container_is_snapshotted_and_listed_as_by_lxc_snapshot() {
     make_subvolume(&rootfs.join("root/inside"));
     let snap1 = m1.snapshot(&plain, LONG).unwrap().done().unwrap();
     assert_eq!(snap1.nested_subvolumes, 1);
-    assert!(!subvolume(&snap1.dir.join("rootfs/root/inside")));
+    assert!(subvolume(&snap1.dir.join("rootfs/root/inside")));
 
     let found = m1.snapshots().unwrap();
     assert_eq!(found, layout::snapshots(&m1.dir()).unwrap());
@@ -353,7 +353,7 @@ fn inner_a_clone_is_a_subvolume_with_its_own_host_name_and_mac() {
         store.as_path().join("no").exists(),
         "{error}"
     );
-    // liblxc does not copy such hooks, and does not report a solution.
+    // liblxc cannot copy a hook that is named twice, or has arguments.
     let script = m1.dir().join("hook.sh");
     fs::write(&script, "#!/bin/sh\n").unwrap();
     let twice = format!(
@@ -362,22 +362,19 @@ fn inner_a_clone_is_a_subvolume_with_its_own_host_name_and_mac() {
     );
     let given = format!("lxc.hook.mount = {} argument\n", script.display());
     let text = fs::read_to_string(m1.config_file()).unwrap();
-    for (hooks, why) in [
-        (twice, "has the file name of another hook"),
-        (given, "is no file"),
-    ] {
-        fs::write(m1.config_file(), format!("{text}{hooks}")).unwrap();
-        let m1 = Container::open(&store, "m1").unwrap();
-        let cloned = m1.clone_to(name("m8"), &plain, LONG).unwrap_err();
-        let taken = m1.snapshot(&SnapshotOptions::new(), LONG).unwrap_err();
-        for error in [cloned, taken] {
-            let said = error.to_string();
-            assert!(
-                said.contains(why) && said.contains("keep the script outside of"),
-                "{said}"
-            );
-        }
-    }
+    fs::write(m1.config_file(), format!("{text}{twice}{given}")).unwrap();
+    let m1 = Container::open(&store, "m1").unwrap();
+    let m8 = m1
+        .clone_to(name("m8"), &plain, LONG)
+        .unwrap()
+        .done()
+        .unwrap();
+    let own = m8.dir().join("hook.sh").display().to_string();
+    assert!(Path::new(&own).is_file());
+    assert_eq!(
+        m8.config_list("lxc.hook.mount").unwrap(),
+        [&*own, &format!("{own} argument")]
+    );
     fs::write(m1.config_file(), text).unwrap();
 }
 

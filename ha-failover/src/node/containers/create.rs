@@ -78,7 +78,9 @@ impl Node {
     ) -> Result<Vec<String>> {
         let (lxcpath, config) = self.new_container(new)?;
         let (name, failed) = (&new.name, |e| not_created(new, &e));
-        let mut spec = CreateSpec::new(ContainerName::new(name.as_str()).map_err(failed)?);
+        // The given configuration is complete.
+        let mut spec =
+            CreateSpec::new(ContainerName::new(name.as_str()).map_err(failed)?).unconfined();
         for item in config.items() {
             spec = spec.config(item.key, item.value);
         }

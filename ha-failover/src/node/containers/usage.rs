@@ -22,7 +22,7 @@ use crate::placement::Resource;
 pub struct ContainerUsage {
     /// The addresses that its interfaces have now, without loopback and link-local ones.
     pub addresses: Vec<IpAddr>,
-    /// Its memory, without the page cache that the kernel can reclaim.
+    /// Its memory, without the caches that the kernel can reclaim.
     pub memory_bytes: Option<u64>,
     /// The limit of its memory.
     pub memory_limit_bytes: Option<u64>,
@@ -74,7 +74,7 @@ impl ContainerUsage {
         };
         let item = |name| container.cgroup_item(name).ok()?.into_string().ok();
         if let Some(memory) = stats.memory {
-            let cache = page_cache(&item("memory.stat").unwrap_or_default());
+            let cache = reclaimable(&item("memory.stat").unwrap_or_default());
             self.memory_bytes = Some(memory.used_bytes.saturating_sub(cache));
             self.memory_limit_bytes = memory.limit_bytes;
         }
@@ -164,10 +164,11 @@ fn quota_group<'g>(
     groups.iter().find(|group| group.id == id.into())
 }
 
-/// The sum of the file lists in `memory.stat`.
-fn page_cache(stat: &str) -> u64 {
+/// The caches in `memory.stat` that the kernel frees under a limit: pages of files, directory entries and inodes.
+fn reclaimable(stat: &str) -> u64 {
     let fields = stat.lines().filter_map(|line| line.split_once(' '));
-    let lists = fields.filter(|(name, _)| matches!(*name, "active_file" | "inactive_file"));
+    let lists = fields
+        .filter(|(name, _)| matches!(*name, "active_file" | "inactive_file" | "slab_reclaimable"));
     lists
         .filter_map(|(_, bytes)| bytes.parse::<u64>().ok())
         .sum()

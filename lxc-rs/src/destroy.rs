@@ -1,0 +1,287 @@
+//! Deletes containers and snapshots, in an order in which an interrupted deletion can be repeated.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use btrfs_ops::DeleteOptions;
+
+use crate::config_file::ConfigFile;
+use crate::container::Container;
+use crate::error::{Error, ErrorKind, Result};
+use crate::files::exists;
+use crate::job::{Job, Needs};
+use crate::partial::claim::{Claim, Found};
+use crate::partial::marker::MARKER;
+use crate::path::{ContainerName, LxcPath, canonical_prefix};
+use crate::rootfs::Rootfs;
+use crate::state::Outcome;
+use crate::storage::{self, Storage};
+use crate::wire::{Edit, Verb};
+use crate::{dependents, layout, tree};
+
+impl Container {
+    /// Deletes the container: its directory, configuration and root file
+    /// system, including subvolumes in it. This cannot be undone.
+    ///
+    /// The configuration goes last, so that the call can be repeated after an interruption. A root file system that
+    /// is gone already is no error. One outside of the container's directory is kept if it is another container's or
+    /// this machine's, or with `lxc.rootfs.managed = 0`.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::AlreadyRunning`] if it is not stopped,
+    /// [`ErrorKind::HasSnapshots`], [`ErrorKind::Refused`]; [`ErrorKind::Io`], also if the subvolume is mounted somewhere.
+    ///
+    /// # Privileges
+    ///
+    /// Root, or the user who created it. That user needs the mount option
+    /// `user_subvol_rm_allowed`; otherwise the result is
+    /// [`ErrorKind::NoPermission`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use lxc_rs::{Container, LxcPath};
+    /// use std::time::Duration;
+    ///
+    /// let web = Container::open(&LxcPath::new("/srv/store1/containers")?, "web")?;
+    /// web.destroy(Duration::from_secs(60))?.done()?;
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
+    #[doc(alias = "lxc-destroy")]
+    pub fn destroy(self, deadline: Duration) -> Result<Outcome> {
+        self.job("destroy", Needs::Stopped, deadline, |job, container| {
+            if !container.snapshots()?.is_empty() {
+                return Err(job.error(ErrorKind::HasSnapshots, "it has snapshots"));
+            }
+            container.destroy_all(job)
+        })
+    }
+
+    /// Deletes the stopped container and its snapshots. The snapshots are
+    /// deleted first, so they are lost even if the rest fails.
+    ///
+    /// # Errors
+    ///
+    /// As [`Container::destroy`]; [`ErrorKind::HasSnapshots`] only for clones that need its files.
+    pub fn destroy_with_snapshots(self, deadline: Duration) -> Result<Outcome> {
+        let destroy = |job: &Job, container: Self| container.destroy_all(job);
+        self.job("destroy_with_snapshots", Needs::Stopped, deadline, destroy)
+    }
+
+    /// Deletes a snapshot. This cannot be undone. It is not listed any more once the deletion has begun.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::SnapshotMissing`], [`ErrorKind::HasSnapshots`] if clones need its files, [`ErrorKind::Io`],
+    /// [`ErrorKind::Refused`].
+    #[doc(alias = "snapshot_destroy")]
+    pub fn destroy_snapshot(&self, snapshot: &str, deadline: Duration) -> Result<Outcome> {
+        let name = snapshot.to_owned();
+        self.job(
+            "destroy_snapshot",
+            Needs::AnyState,
+            deadline,
+            move |job, container| {
+                if !layout::entries(&layout::snapshots_dir(&container.dir()))?.contains(&name) {
+                    return Err(container.no_snapshot(job.call, &name));
+                }
+                container.delete_snapshots(job, vec![name])
+            },
+        )
+    }
+
+    /// Deletes all snapshots and keeps the container. This cannot be undone. It
+    /// is not an error if there are none.
+    ///
+    /// # Errors
+    ///
+    /// As [`Container::destroy_snapshot`]. It stops at the first one that cannot be deleted.
+    #[doc(alias = "snapshot_destroy_all")]
+    pub fn destroy_all_snapshots(&self, deadline: Duration) -> Result<Outcome> {
+        let delete = |job: &Job, container: Self| container.delete_all_snapshots(job);
+        self.job("destroy_all_snapshots", Needs::AnyState, deadline, delete)
+    }
+
+    fn delete_all_snapshots(&self, job: &Job) -> Result<()> {
+        self.delete_snapshots(job, layout::entries(&layout::snapshots_dir(&self.dir()))?)
+    }
+
+    fn delete_snapshots(&self, job: &Job, names: Vec<String>) -> Result<()> {
+        let place = layout::snapshots_dir(&self.dir());
+        for name in &names {
+            refuse_clones(job, &place.join(name))?;
+        }
+        for name in names {
+            let (lxcpath, name) = (self.lxcpath().sibling(&place)?, ContainerName::new(name)?);
+            let is_marked = exists(&lxcpath.container_dir(&name).join(MARKER));
+            job.begin_change()?;
+            let found = Claim::lock(&lxcpath, &name, !is_marked);
+            match found.map_err(job.failed("a snapshot cannot be marked"))? {
+                Found::Leftover(claim) => claim.discard(job)?,
+                Found::Unmarked => {}
+                Found::Ongoing => {
+                    let detail = format!("the snapshot {name} is being taken");
+                    return Err(job.error(ErrorKind::PartialCreate, detail));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn destroy_all(&self, job: &Job) -> Result<()> {
+        refuse_clones(job, &self.dir())?;
+        self.delete_all_snapshots(job)?;
+        let rootfs = self.rootfs()?;
+        let managed = self
+            .config_item("lxc.rootfs.managed")?
+            .is_none_or(|it| it != "0");
+        let place = (self.lxcpath(), self.name());
+        let Some(storage) = own_storage(rootfs.as_ref()) else {
+            return by_liblxc(job, place, self.edits.clone(), rootfs.as_ref());
+        };
+        let is_inside =
+            |it: &Storage| canonical_prefix(it.files()).starts_with(canonical_prefix(&self.dir()));
+        if !managed && storage.as_ref().is_some_and(is_inside) {
+            let detail = "its root file system is in its directory, but lxc.rootfs.managed is 0: move it, or remove that line";
+            return Err(job.error(ErrorKind::Unsupported, detail));
+        }
+        self.run_hooks(job, None)?;
+        remove(job, &self.dir(), storage.filter(|_| managed).as_ref())
+    }
+}
+
+impl Claim {
+    /// Deletes the unfinished container, without its hooks.
+    pub(crate) fn discard(self, job: &Job) -> Result<()> {
+        let (dir, place) = (self.dir(), (&self.lxcpath, &self.name));
+        job.require_stopped(&self.lxcpath, &self.name)?;
+        let Ok(config) = ConfigFile::read(dir.join("config")) else {
+            return remove(job, &dir, None);
+        };
+        let rootfs = Rootfs::of_items(&config.expanded(Path::new("/")));
+        match own_storage(rootfs.as_ref()) {
+            Some(storage) => remove(job, &dir, storage.as_ref()),
+            None => {
+                let key = b"lxc.hook.destroy".to_vec();
+                by_liblxc(job, place, vec![Edit::Clear { key }], rootfs.as_ref())
+            }
+        }
+    }
+}
+
+/// The storage of a container that this crate deletes itself, which may have none.
+fn own_storage(rootfs: Option<&Rootfs>) -> Option<Option<Storage>> {
+    match rootfs {
+        Some(rootfs) => Storage::of(rootfs).map(Some),
+        None => (!tree::ordinary_user()).then_some(None),
+    }
+}
+
+/// Refuses to change files that clones need.
+pub(crate) fn refuse_clones(job: &Job, dir: &Path) -> Result<()> {
+    match dependents::clones(dir).map_err(job.failed("the list of its clones cannot be read"))? {
+        None => Ok(()),
+        Some(names) => {
+            let detail = format!("clones are snapshots of it: {names}; destroy them first");
+            Err(job.error(ErrorKind::HasSnapshots, detail))
+        }
+    }
+}
+
+fn by_liblxc(
+    job: &Job,
+    (lxcpath, name): (&LxcPath, &ContainerName),
+    mut edits: Vec<Edit>,
+    rootfs: Option<&Rootfs>,
+) -> Result<()> {
+    let dir = lxcpath.container_dir(name);
+    let own = rootfs.and_then(|rootfs| rootfs.layers().pop());
+    // liblxc fails if the root file system is gone.
+    if own.is_some_and(|path| canonical_prefix(path).starts_with(&dir) && !exists(path)) {
+        let key = b"lxc.rootfs.path".to_vec();
+        edits.push(Edit::Clear { key });
+    }
+    job.begin_change()?;
+    let explain = |mut error: Error| {
+        if error.kind() != ErrorKind::Refused
+            || !tree::ordinary_user()
+            || !rootfs.is_some_and(Rootfs::is_subvolume)
+        {
+            return error;
+        }
+        error.add_detail(
+            "an unprivileged user can delete subvolumes only if the file system is mounted with user_subvol_rm_allowed",
+        );
+        error.with_kind(ErrorKind::NoPermission)
+    };
+    job.in_helper((lxcpath, name), edits, Verb::Destroy, None)
+        .map_err(explain)?;
+    // With `lxc.rootfs.managed = 0`, liblxc deletes nothing and reports success.
+    match exists(&dir.join("config")) {
+        true => Err(job.error(
+            ErrorKind::Refused,
+            "liblxc has left it; is lxc.rootfs.managed 0?",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Deletes a root file system, and then the directory of its container.
+fn remove(job: &Job, dir: &Path, storage: Option<&Storage>) -> Result<()> {
+    let real = canonical_prefix(dir);
+    if let Some(storage) = storage.filter(|storage| belongs_to(storage.files(), &real)) {
+        remove_storage(job, storage)?;
+    }
+    job.begin_change()?;
+    let rest = || -> io::Result<()> {
+        dependents::update(dir, |clones| {
+            clones.retain(|clone| !canonical_prefix(clone).starts_with(&real))
+        })?;
+        let mut names = confined_fs::Dir::open(&real)?.names()?;
+        names.sort_by_key(|name| ["config", MARKER].iter().position(|last| name == last));
+        for name in names {
+            storage::remove(&real.join(name))?;
+        }
+        fs::remove_dir(&real)?;
+        // It may be a link to the directory.
+        storage::remove(dir)
+    };
+    rest().map_err(job.failed("its directory cannot be deleted"))
+}
+
+/// A configuration that was copied by hand may name the files of another container, or of this machine.
+fn belongs_to(files: &Path, dir: &Path) -> bool {
+    let files = canonical_prefix(files);
+    let mut above = files.ancestors().skip(1).take(2);
+    let is_container = |other: &Path| other.join("config").is_file();
+    files.starts_with(dir) && files != dir || !dir.starts_with(&files) && !above.any(is_container)
+}
+
+/// Takes the files from their place in one step, so that no container starts with half of them.
+fn remove_storage(job: &Job, storage: &Storage) -> Result<()> {
+    const FAILED: &str = "its root file system cannot be deleted";
+    let (files, aside, before) = (storage.files(), storage.aside(), job.has_changed());
+    storage::remove(&aside).map_err(job.failed(FAILED))?;
+    if !exists(files) {
+        return Ok(());
+    }
+    job.begin_change()?;
+    if matches!(storage, Storage::Subvolume(_)) {
+        use btrfs_ops::ErrorKind::{Mounted, NoProc};
+        match btrfs_ops::delete_path(files, &DeleteOptions::new()) {
+            Ok(_) => return Ok(()),
+            Err(error) if matches!(error.kind(), Mounted | NoProc) => {
+                job.set_changed(before);
+                return Err(job.failed(FAILED)(error));
+            }
+            Err(_) => {}
+        }
+    }
+    let moved = fs::rename(files, &aside).inspect_err(|_| job.set_changed(before));
+    moved
+        .and_then(|()| storage::remove(&aside))
+        .map_err(job.failed(FAILED))
+}

@@ -1,0 +1,173 @@
+//! Renames containers.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bounded_read::Limit;
+use confined_fs::Dir;
+
+use crate::clone::named_files::WITH_PATHS;
+use crate::config_file::ConfigFile;
+use crate::container::Container;
+use crate::destroy::refuse_clones;
+use crate::error::{ErrorKind, Result};
+use crate::files::{exists, replace_with};
+use crate::job::{Job, Needs};
+use crate::partial::claim::make_room;
+use crate::path::ContainerName;
+use crate::rootfs::Rootfs;
+use crate::state::Outcome;
+use crate::{copied, dependents, layout};
+
+/// Has the old path of a container's directory while its files still name that.
+const RENAMED_FROM: &str = ".renamed-from";
+
+impl Container {
+    /// Renames the stopped container, including its snapshots.
+    ///
+    /// Renames the directory and changes the paths in the configurations, and in the includes and fstab files in that
+    /// directory; a host name that equals the container's name changes too. The subvolumes keep their UUIDs, which
+    /// incremental send streams depend on. (liblxc's own rename clones and destroys them, so it loses the UUIDs, and
+    /// it refuses containers with snapshots.)
+    ///
+    /// After an interruption the container has either name. Opening it under the new one completes the change.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::AlreadyDefined`], [`ErrorKind::AlreadyRunning`], [`ErrorKind::HasSnapshots`] if clones need its
+    /// files; [`ErrorKind::Unsupported`] if an included file outside of its directory has a path into it;
+    /// [`ErrorKind::Io`], [`ErrorKind::NoPermission`].
+    pub fn rename(self, name: ContainerName, deadline: Duration) -> Result<Outcome<Self>> {
+        self.job("rename", Needs::Stopped, deadline, move |job, container| {
+            container.refuse_fixed_paths(job)?;
+            make_room(job, container.lxcpath(), &name)?;
+            job.begin_change()?;
+            let (old, new) = (container.dir(), container.lxcpath().container_dir(&name));
+            move_directory(&old, &new).map_err(|error| {
+                job.set_changed(!exists(&old));
+                match error.kind() {
+                    io::ErrorKind::AlreadyExists => job.error(
+                        ErrorKind::AlreadyDefined,
+                        format!("{} is there already", new.display()),
+                    ),
+                    _ => job.failed("the directory cannot be renamed")(error),
+                }
+            })?;
+            Self::open_for(job.call, container.lxcpath(), name)
+        })
+    }
+
+    /// Refuses if something that a rename does not change refers to the container's directory.
+    fn refuse_fixed_paths(&self, job: &Job) -> Result<()> {
+        let dir = self.dir();
+        refuse_clones(job, &dir)?;
+        for snapshot in self.snapshots()? {
+            refuse_clones(job, &snapshot.dir)?;
+        }
+        for item in layout::config(&dir)?.expanded(Path::new("/")) {
+            // A line at the end can override the root file system.
+            if let Some(file) = item.file.filter(|file| !file.starts_with(&dir))
+                && item.key != "lxc.rootfs.path"
+                && !layout::paths_below(item.value.as_bytes(), &dir).is_empty()
+            {
+                let detail = format!(
+                    "{} has a path into its directory, in line {}: move that line into its configuration",
+                    file.display(),
+                    item.line
+                );
+                return Err(job.error(ErrorKind::Unsupported, detail));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn move_directory(old: &Path, new: &Path) -> io::Result<()> {
+    Dir::open(old)?.replace(RENAMED_FROM, old.as_os_str().as_bytes(), 0o644, None)?;
+    // Its bases must be protected under both names.
+    dependents::update(old, |clones| clones.push(new.to_owned()))?;
+    let (lxcpath, name) = crate::storage::split(old)?;
+    lxcpath.rename(name, new.file_name().unwrap_or_default())?;
+    Ok(lxcpath.sync()?)
+}
+
+/// Changes the paths in a directory that has been renamed. It does nothing in any other.
+pub(crate) fn complete(new: &Path) -> io::Result<()> {
+    let marker = new.join(RENAMED_FROM);
+    let old = match bounded_read::read(&marker, Limit::STATE) {
+        Ok(path) => PathBuf::from(OsStr::from_bytes(&path)),
+        // Opening the configuration reports the other errors.
+        Err(_) => return Ok(()),
+    };
+    if old.file_name() == new.file_name() {
+        return Ok(());
+    }
+    // The first releases of liblxc stored snapshots elsewhere, also by name.
+    let snapshots = [&*old, new].map(layout::snapshots_dir);
+    if !snapshots[0].starts_with(&old) && exists(&snapshots[0]) {
+        std::fs::rename(&snapshots[0], &snapshots[1])?;
+    }
+    let moved = |text: &[u8]| {
+        layout::rebase(
+            &layout::rebase(text, &snapshots[0], &snapshots[1]),
+            &old,
+            new,
+        )
+    };
+    let host_name = |dir: &Path| {
+        let name = ContainerName::new(dir.file_name().unwrap_or_default().to_string_lossy());
+        name.map(|name| name.host_name().to_owned())
+    };
+    let dirs = layout::snapshots(new)?
+        .into_iter()
+        .map(|snapshot| snapshot.dir);
+    for dir in dirs.chain([new.to_owned()]) {
+        let file = dir.join("config");
+        let mut config = ConfigFile::parse(&moved(&bounded_read::read(&file, Limit::CONFIG)?));
+        rewrite_named(&config, new, &moved, 0)?;
+        if let Some(rootfs) = Rootfs::of_items(&config.expanded(Path::new("/"))) {
+            let value = moved(rootfs.to_value().as_bytes());
+            copied::settle_rootfs(&mut config, &Rootfs::parse(OsStr::from_bytes(&value)));
+        }
+        if config.get("lxc.uts.name") == Some(host_name(&old)?.as_ref()) {
+            config.set("lxc.uts.name", host_name(new)?);
+        }
+        replace_with(&file, &config.to_bytes())?;
+    }
+    dependents::update(new, |clones| {
+        clones.retain(|clone| !clone.starts_with(&old))
+    })?;
+    let dir = Dir::open(new)?;
+    dir.remove(RENAMED_FROM)?;
+    Ok(dir.sync()?)
+}
+
+/// Rewrites the includes and fstab files in `dir` that a configuration names.
+fn rewrite_named(
+    config: &ConfigFile,
+    dir: &Path,
+    moved: &dyn Fn(&[u8]) -> Vec<u8>,
+    depth: usize,
+) -> io::Result<()> {
+    let named = config.items().filter(|item| WITH_PATHS.contains(&item.key));
+    let files = named.flat_map(|item| {
+        let path = Path::new(item.value);
+        crate::include::files(path).unwrap_or_else(|_| vec![path.to_owned()])
+    });
+    for file in files {
+        // A file in the root file system is the container's to change.
+        let is_own = file.starts_with(dir) && !file.starts_with(dir.join("rootfs"));
+        if is_own && file.is_file() && depth <= crate::include::MAX_DEPTH {
+            let text = bounded_read::read(&file, Limit::CONFIG)?;
+            let new = moved(&text);
+            if new != text {
+                replace_with(&file, &new)?;
+            }
+            rewrite_named(&ConfigFile::parse(&new), dir, moved, depth + 1)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,97 @@
+//! A change of a running container has the effect that was asked for, and no other.
+
+use std::fs;
+
+use lxc_rs::{Container, CreateSpec, LxcPath, Mount, Outcome};
+use nix::mount::{MsFlags, mount};
+
+use crate::common::*;
+
+fn done<T>(outcome: lxc_rs::Result<Outcome<T>>) -> T {
+    outcome.unwrap().done().unwrap()
+}
+
+fn started(store: &LxcPath, spec: CreateSpec<'static>) -> Container {
+    let container = done(Container::create(store, spec, LONG));
+    start(&container);
+    container
+}
+
+fn succeeds(container: &Container, script: &str) -> bool {
+    sh(
+        container,
+        &format!("if ({script}) >/tmp/said 2>&1; then echo yes; fi"),
+    ) == "yes"
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_a_bind_mount_has_its_flags_and_keeps_what_it_covers() {
+    let store = store("flags");
+    let none = None::<&str>;
+    let propagate = |flag| mount(none, "/", none, MsFlags::MS_REC | flag, none).unwrap();
+    propagate(MsFlags::MS_SHARED);
+    let (shared, data) = (store.as_path().join("shared"), store.as_path().join("data"));
+    for dir in [&shared, &data] {
+        fs::create_dir(dir).unwrap();
+    }
+    fs::copy("/bin/busybox", data.join("true")).unwrap();
+    fs::write(data.join("file"), "host").unwrap();
+    let shares = format!("shmounts:{}", shared.display());
+    let m1 = started(&store, spec(&name("m1")).config("lxc.mount.auto", shares));
+
+    done(m1.mount(&Mount::bind(&data, "/mnt/plain"), LONG));
+    assert!(succeeds(&m1, "/mnt/plain/true && : >/mnt/plain/new"));
+    let restricted = Mount::bind(&data, "/mnt/data").flags(libc::MS_RDONLY | libc::MS_NOEXEC);
+    done(m1.mount(&restricted, LONG));
+    assert_eq!(sh(&m1, "cat /mnt/data/file"), "host");
+    assert!(!succeeds(&m1, "echo container >/mnt/data/file"));
+    assert!(!succeeds(&m1, "/mnt/data/true"));
+    fs::write(data.join("file"), "still writable on the host").unwrap();
+
+    sh(&m1, "echo own >/etc/covered");
+    done(m1.mount(
+        &Mount::bind(data.join("file"), "/etc/covered").flags(libc::MS_RDONLY),
+        LONG,
+    ));
+    assert_eq!(sh(&m1, "cat /etc/covered"), "still writable on the host");
+    assert!(!succeeds(&m1, "echo container >/etc/covered"));
+    done(m1.unmount("/etc/covered", 0, LONG));
+    assert_eq!(sh(&m1, "cat /etc/covered"), "own");
+    stop(&m1);
+    propagate(MsFlags::MS_PRIVATE);
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_a_device_rule_leaves_the_other_devices_usable() {
+    let store = store("rules");
+    for (called, adds) in [("m1", true), ("m2", false)] {
+        let container = started(&store, spec(&name(called)).config("lxc.autodev", "1"));
+        match adds {
+            true => done(container.add_device("/dev/full", LONG)),
+            false => done(container.remove_device("/dev/full", LONG)),
+        }
+        assert!(succeeds(&container, ": </dev/null && : </dev/zero"));
+        let opens = "busybox mknod /dev/again c 1 7 && : </dev/again";
+        assert_eq!(succeeds(&container, opens), adds);
+        stop(&container);
+    }
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_a_new_container_is_confined_unless_asked_otherwise() {
+    let store = store("confined");
+    let filter = |container: &Container| {
+        let status = fs::read_to_string(format!(
+            "/proc/{}/status",
+            container.init_pid().unwrap().unwrap()
+        ));
+        stop(container);
+        status.unwrap().contains("Seccomp:\t2")
+    };
+    let new = |called| CreateSpec::new(name(called)).populate_send(minimal);
+    assert!(filter(&started(&store, new("m1"))));
+    assert!(!filter(&started(&store, new("m2").unconfined())));
+}
