@@ -43,7 +43,9 @@ use std::time::Duration;
 pub struct Drbd<C: Connector = Kernel> {
     connector: Arc<C>,
     family: Family,
-    workers: Arc<Workers>,
+    queries: Arc<Workers>,
+    /// Apart from the queries, because a change may be what ends their hang.
+    changes: Arc<Workers>,
     reader: Reader<C::Transport>,
 }
 
@@ -58,7 +60,8 @@ impl<C: Connector> Clone for Drbd<C> {
         Self {
             connector: Arc::clone(&self.connector),
             family: self.family.clone(),
-            workers: Arc::clone(&self.workers),
+            queries: Arc::clone(&self.queries),
+            changes: Arc::clone(&self.changes),
             reader: Arc::clone(&self.reader),
         }
     }
@@ -98,7 +101,8 @@ impl<C: Connector> Drbd<C> {
         Ok(Self {
             connector: Arc::new(connector),
             family,
-            workers: Arc::default(),
+            queries: Arc::new(Workers::new(2)),
+            changes: Arc::new(Workers::new(64)),
             reader: Reader::default(),
         })
     }
@@ -234,9 +238,14 @@ where
     fn read_state(&self, timeout: Duration) -> Result<State> {
         let names = || ("snapshot".to_owned(), ALL_RESOURCES.to_owned());
         let reader = Arc::clone(&self.reader);
-        let worker = self.worker(timeout, names(), move |connector, family, deadline| {
-            snapshot(&*connector, &family, &reader, deadline, names())
-        });
+        let worker = self.worker(
+            &self.queries,
+            timeout,
+            names(),
+            move |connector, family, deadline| {
+                snapshot(&*connector, &family, &reader, deadline, names())
+            },
+        );
         match worker? {
             Some(Ok(state)) => Ok(state),
             Some(Err(Failure::Error(error))) => Err(error),
@@ -302,10 +311,15 @@ where
         let task = operation.clone();
         let labels = names();
         let transport = self.connect(&labels.0, &labels.1)?;
-        let worker = self.worker(timeout, names(), move |_, family, deadline| {
-            let mut exchange = Exchange::new(transport, family, deadline, labels, shared);
-            run::run(&mut exchange, &task)
-        });
+        let worker = self.worker(
+            &self.changes,
+            timeout,
+            names(),
+            move |_, family, deadline| {
+                let mut exchange = Exchange::new(transport, family, deadline, labels, shared);
+                run::run(&mut exchange, &task)
+            },
+        );
         match worker? {
             Some(Ok(report)) => Ok(report),
             Some(Err(Failure::Error(error))) => Err(error),
@@ -350,10 +364,16 @@ where
         let names = || ("get-timeout-type".to_owned(), peer_device.to_string());
         let (task, labels) = (peer_device.clone(), names());
         let transport = self.connect(&labels.0, &labels.1)?;
-        let worker = self.worker(timeout, names(), move |_, family, deadline| {
-            let mut exchange = Exchange::new(transport, family, deadline, labels, Arc::default());
-            run::timeout_type(&mut exchange, &task)
-        });
+        let worker = self.worker(
+            &self.queries,
+            timeout,
+            names(),
+            move |_, family, deadline| {
+                let mut exchange =
+                    Exchange::new(transport, family, deadline, labels, Arc::default());
+                run::timeout_type(&mut exchange, &task)
+            },
+        );
         match worker? {
             Some(Ok(kind)) => Ok(kind),
             Some(Err(Failure::Error(error))) => Err(error),
@@ -455,6 +475,7 @@ where
     /// deadline. Without a deadline no thread is needed.
     fn worker<R: Send + 'static>(
         &self,
+        workers: &Workers,
         timeout: Duration,
         (op, target): (String, String),
         task: impl FnOnce(Arc<C>, Family, Deadline) -> R + Send + 'static,
@@ -465,14 +486,14 @@ where
         if deadline.never() {
             return Ok(Some(task(connector, family, deadline)));
         }
-        let result = self
-            .workers
-            .start(move || task(connector, family, deadline))
+        let result = workers
+            .start(deadline, move || task(connector, family, deadline))
             .map_err(Error::system(&op, &target, "thread"))?;
         // A little longer than the worker's own deadline, so that its answer
         // comes first.
         let more = Duration::from_millis(20);
-        Ok(result.wait(timeout.saturating_add(more), deadline.later(more)))
+        let until = deadline.later(more);
+        Ok(result.and_then(|result| result.wait(until.left(), until)))
     }
 }
 

@@ -89,6 +89,9 @@ fn refused(dialect: Dialect, ret_code: i32, info: &[Text]) -> String {
     said
 }
 
+/// What netlink's `ENOENT` means.
+pub(crate) const STALE_FAMILY: &str = "the DRBD module was unloaded (or loaded again) since the family was looked up; load it and open again";
+
 fn kind_of(errno: &io::Error) -> ErrorKind {
     match errno.raw_os_error() {
         Some(libc::EPERM | libc::EACCES) => ErrorKind::Permission,
@@ -207,6 +210,7 @@ impl Error {
         match &self.0.cause {
             Cause::System { errno, .. } | Cause::Netlink { errno, .. } => kind_of(errno),
             Cause::Refused { ret_code, .. } => match *ret_code {
+                codes::ERR_NET_CONFIGURED if self.0.op == "del-resource" => ErrorKind::Busy,
                 codes::ERR_RES_NOT_KNOWN | codes::ERR_MINOR_INVALID => ErrorKind::NotFound,
                 codes::ERR_LOCAL_ADDR
                 | codes::ERR_PEER_ADDR

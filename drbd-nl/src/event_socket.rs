@@ -46,11 +46,11 @@ impl<T: Transport> EventSocket<T> {
         let Some(mut transport) = possible.then(|| self.transport.share()).flatten() else {
             return Ok(false);
         };
-        self.fetch = Some(Workers::default().start(move || {
+        self.fetch = Workers::new(1).start(Deadline::after(Duration::ZERO), move || {
             let mut backlog = Backlog::new();
             let result = fetch(&mut *transport, request, &mut backlog);
             (backlog, result)
-        })?);
+        })?;
         Ok(true)
     }
 

@@ -3,7 +3,7 @@
 //! To get a consistent picture, use a [`Watcher`](crate::Watcher); this is the
 //! layer below it.
 
-use crate::error::{ALL_RESOURCES, Cause, Error, ErrorKind, Result};
+use crate::error::{ALL_RESOURCES, Cause, Error, ErrorKind, Result, STALE_FAMILY};
 use crate::event_socket::EventSocket;
 use crate::family::{self, Family};
 use crate::message::decode::Message;
@@ -401,6 +401,14 @@ fn other(family: &Family, msg: &NlMsg<'_>) -> Result<Other> {
         // The dump found the receive buffer full; it continues when there is
         // room.
         Some(Control::Error(code, _)) if code.wrapping_neg() == libc::ENOBUFS => Other::Overrun,
+        Some(Control::Error(code, _)) if code.wrapping_neg() == libc::ENOENT => {
+            return Err(Error::local(
+                OP,
+                ALL_RESOURCES,
+                ErrorKind::ModuleNotLoaded,
+                STALE_FAMILY,
+            ));
+        }
         Some(Control::Error(code, extack)) if code != 0 => {
             let errno = std::io::Error::from_raw_os_error(code.wrapping_neg());
             let extack = extack.map(|text| Text::from_bytes(&text));

@@ -1,7 +1,7 @@
 //! Requests and answers on one transport, within one deadline.
 
 use crate::dialect::Dialect;
-use crate::error::{Cause, Error, ErrorKind};
+use crate::error::{Cause, Error, ErrorKind, STALE_FAMILY};
 use crate::family::Family;
 use crate::message::decode::Message;
 use crate::message::request::Request;
@@ -45,7 +45,7 @@ pub(crate) struct Answer {
 /// One transport with everything that a request needs.
 #[derive(Debug)]
 pub(crate) struct Exchange<T> {
-    transport: T,
+    pub(crate) transport: T,
     pub(crate) family: Family,
     pub(crate) deadline: Deadline,
     pub(crate) op: String,
@@ -251,11 +251,7 @@ impl<T: Transport> Exchange<T> {
     fn netlink(&self, code: i32, extack: Option<Vec<u8>>) -> Failure {
         let errno = io::Error::from_raw_os_error(code.wrapping_neg());
         match errno.raw_os_error() {
-            Some(libc::ENOENT) => self.local(
-                ErrorKind::ModuleNotLoaded,
-                "the DRBD module was unloaded (or loaded again) since the family was looked up; \
-                 load it and open again",
-            ),
+            Some(libc::ENOENT) => self.local(ErrorKind::ModuleNotLoaded, STALE_FAMILY),
             // The events in the receive buffer left no room for the dump.
             Some(libc::ENOBUFS) if self.watch != Watch::Off => return Failure::Disturbed,
             _ => self.error(Cause::Netlink {

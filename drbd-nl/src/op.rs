@@ -127,6 +127,10 @@ pub enum Operation {
     /// Makes a device as large as its disks allow, or as requested; on both nodes when connected.
     /// The new part is resynced unless the caller guarantees that it is equal. Shrinking needs an
     /// explicit size.
+    ///
+    /// It is done when the device has the new size and that resync has begun, so [`wait_sync`](crate::Watcher::wait_sync)
+    /// can follow. If the size stays, the outcome is `AlreadyThere`. On 8.4 that takes the connection's `timeout` if only
+    /// the local disk has room, because the peer's answer is not reported.
     #[doc(alias = "drbdsetup resize")]
     Resize {
         /// The minor of the volume.
@@ -157,7 +161,7 @@ pub enum Operation {
         options: InvalidateOptions,
     },
     /// Declares the local data Outdated: this node cannot become Primary until it was resynced.
-    /// Refused while connected or Primary.
+    /// Refused while connected or Primary, and for an Inconsistent disk.
     #[doc(alias = "drbdsetup outdate")]
     Outdate {
         /// The minor of the volume.
@@ -189,7 +193,7 @@ pub enum Operation {
         /// The minor of the volume.
         minor: Minor,
     },
-    /// Compares a volume with the peer's, block by block, online. Needs `verify-alg`. Blocks that
+    /// Compares a volume with the peer's, block by block, online. Needs `verify-alg` and two UpToDate disks. Blocks that
     /// differ are marked out of sync, but not resynced.
     #[doc(alias = "drbdsetup verify")]
     Verify {

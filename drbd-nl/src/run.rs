@@ -3,10 +3,12 @@
 //!
 //! The kernel's answer decides. State is read only to find what a request must
 //! name, to tell "already so" from "taken by another object" after a refusal,
-//! and where DRBD 9 does not report it at all.
+//! and where the answer comes before the effect, or without it.
 
+mod checked;
 mod connection;
 
+use checked::{outdate, refuse_verify_without_data, resize};
 use connection::{
     Named, connect, connection_name, disconnect, find, has_path, name_connection, no_connection,
     no_resource, one_family,
@@ -19,8 +21,8 @@ use crate::exchange::{Answer, Exchange, Failure};
 use crate::message::request::{Request, Wish};
 use crate::model::{
     ConnectionRef, DiskState, InvalidateOptions, InvalidatePeerOptions, Minor, NewUuidOptions,
-    NodeId, PeerDeviceRef, ResizeOptions, Resource, ResourceName, State, SuspendIoOptions, Text,
-    TimeoutType, VerifyOptions,
+    NodeId, PeerDeviceRef, Resource, ResourceName, State, SuspendIoOptions, Text, TimeoutType,
+    VerifyOptions,
 };
 use crate::op::{Base, Operation};
 use crate::outcome::{Outcome, Report};
@@ -122,19 +124,13 @@ fn send_requests<T: Transport>(x: &mut Exchange<T>, operation: &Operation) -> Re
                 Request::by_minor(dialect, cmd::DETACH, *minor).flag(tla::DETACH_PARMS, number);
             change(x, &request)
         }
-        Operation::Resize { minor, options } => {
-            let request = Request::by_minor(dialect, cmd::RESIZE, *minor)
-                .parameters(ResizeOptions::TLA, |nest| options.encode(dialect, nest));
-            change(x, &request)
-        }
+        Operation::Resize { minor, options } => resize(x, *minor, options),
         Operation::Invalidate { minor, options } => {
             let request = Request::by_minor(dialect, cmd::INVALIDATE, *minor)
                 .parameters(InvalidateOptions::TLA, |nest| options.encode(dialect, nest));
             change(x, &request)
         }
-        Operation::Outdate { minor } => {
-            change(x, &Request::by_minor(dialect, cmd::OUTDATE, *minor))
-        }
+        Operation::Outdate { minor } => outdate(x, *minor),
         Operation::NewCurrentUuid { minor, options } => {
             let request = Request::by_minor(dialect, cmd::NEW_C_UUID, *minor)
                 .parameters(NewUuidOptions::TLA, |nest| options.encode(dialect, nest));
@@ -152,6 +148,7 @@ fn send_requests<T: Transport>(x: &mut Exchange<T>, operation: &Operation) -> Re
             peer_device,
             options,
         } => {
+            refuse_verify_without_data(x, peer_device)?;
             let request = name_peer_device(x, cmd::START_OV, peer_device)?
                 .parameters(VerifyOptions::TLA, |nest| options.encode(dialect, nest));
             change(x, &request)

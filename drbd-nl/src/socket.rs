@@ -11,6 +11,7 @@
 )]
 
 use crate::dialect::Release;
+use crate::model::Sectors;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, getsockname,
@@ -18,9 +19,10 @@ use nix::sys::socket::{
 };
 use std::fmt::{self, Debug};
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::path::Path;
 use std::ptr;
 use std::time::{Duration, Instant};
 
@@ -152,6 +154,12 @@ pub trait Transport: Debug {
 
     /// The release of the DRBD core at the other end, where it is known.
     fn core_release(&self) -> Option<Release> {
+        None
+    }
+
+    /// The size of a disk of the machine at the other end, where it is known.
+    fn disk_size(&self, path: &Path) -> Option<Sectors> {
+        let _ = path;
         None
     }
 
@@ -449,6 +457,11 @@ impl Transport for Socket {
         let mut start = [0; 256];
         let len = File::open("/proc/drbd").ok()?.read(&mut start).ok()?;
         Release::from_proc(&String::from_utf8_lossy(&start[..len]))
+    }
+
+    fn disk_size(&self, path: &Path) -> Option<Sectors> {
+        let bytes = File::open(path).ok()?.seek(SeekFrom::End(0)).ok()?;
+        Some(Sectors(bytes / 512))
     }
 
     fn is_drained(&self) -> bool {

@@ -6,16 +6,27 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Runs each task on a thread of its own. One finished thread is kept for the
-/// next task. It ends when this value is dropped; a thread that is still in the
+/// Runs each task on a thread of its own, up to a limit, so that threads do not pile up behind a request that hangs.
+/// One finished thread is kept for the next task. It ends when this value is dropped; a thread that is still in the
 /// kernel ends when its call returns.
-#[derive(Debug, Default)]
-pub(crate) struct Workers(Arc<Shared>);
+#[derive(Debug)]
+pub(crate) struct Workers(Arc<Shared>, usize);
 
 #[derive(Debug, Default)]
 struct Shared {
     queue: Mutex<Queue>,
     arrived: Condvar,
+    freed: Condvar,
+}
+
+/// One of the tasks that may run at once.
+struct Running(Arc<Shared>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.lock().running -= 1;
+        self.0.freed.notify_one();
+    }
 }
 
 #[derive(Default)]
@@ -24,6 +35,7 @@ struct Queue {
     tasks: VecDeque<Task>,
     /// Threads that wait, or are about to.
     idle: usize,
+    running: usize,
     closed: bool,
 }
 
@@ -140,26 +152,40 @@ impl Shared {
 }
 
 impl Workers {
-    /// Runs a task.
+    pub(crate) fn new(limit: usize) -> Self {
+        Self(Arc::default(), limit)
+    }
+
+    /// Runs a task; `None` if others have used up the limit until the deadline.
     pub(crate) fn start<R: Send + 'static>(
         &self,
+        deadline: Deadline,
         task: impl FnOnce() -> R + Send + 'static,
-    ) -> io::Result<Result<R>> {
-        let (sender, given) = Result::pair();
+    ) -> io::Result<Option<Result<R>>> {
+        let mut queue = self.0.lock();
+        while queue.running >= self.1 {
+            if deadline.passed() {
+                return Ok(None);
+            }
+            let woken = self.0.freed.wait_timeout(queue, deadline.left());
+            queue = woken.unwrap_or_else(PoisonError::into_inner).0;
+        }
+        queue.running += 1;
+        let ((sender, given), running) = (Result::pair(), Running(Arc::clone(&self.0)));
         let task: Task = Box::new(move |free| {
             let result = task();
             // Before the result is sent: the receiver may start another task at
             // once.
             free();
+            drop(running);
             // The caller may be gone; then the result is dropped.
             sender.tell(Told::Result(result));
         });
-        let mut queue = self.0.lock();
         if queue.idle > queue.tasks.len() {
             queue.tasks.push_back(task);
             drop(queue);
             self.0.arrived.notify_one();
-            return Ok(given);
+            return Ok(Some(given));
         }
         drop(queue);
         let shared = Arc::clone(&self.0);
@@ -172,7 +198,7 @@ impl Workers {
                     task = shared.next();
                 }
             })?;
-        Ok(given)
+        Ok(Some(given))
     }
 }
 
@@ -196,19 +222,38 @@ mod tests {
         }
     }
 
+    impl Workers {
+        fn begin<R: Send + 'static>(
+            &self,
+            task: impl FnOnce() -> R + Send + 'static,
+        ) -> Option<Result<R>> {
+            self.start(Deadline::PASSED, task).unwrap()
+        }
+    }
+
+    #[test]
+    fn no_task_begins_while_the_limit_is_used_up() {
+        let (workers, (go, wait)) = (Workers::new(1), channel::<()>());
+        let hung = workers.begin(move || wait.recv().is_err()).unwrap();
+        assert!(workers.begin(me).is_none());
+        drop(go);
+        assert!(hung.recv().unwrap());
+        assert!(workers.begin(me).is_some());
+    }
+
     fn me() -> ThreadId {
         std::thread::current().id()
     }
 
     #[test]
     fn an_idle_worker_thread_is_reused_and_a_blocked_one_is_not() {
-        let workers = Workers::default();
-        let first = workers.start(me).unwrap().recv().unwrap();
-        assert_eq!(workers.start(me).unwrap().recv().unwrap(), first);
+        let workers = Workers::new(3);
+        let first = workers.begin(me).unwrap().recv().unwrap();
+        assert_eq!(workers.begin(me).unwrap().recv().unwrap(), first);
         // Two tasks that take long do not wait for each other.
         let hang = || {
             let ((go, wait), (tell, begun)) = (channel::<()>(), channel());
-            let done = workers.start(move || {
+            let done = workers.begin(move || {
                 tell.send(()).unwrap();
                 let _ = wait.recv();
                 me()
@@ -217,25 +262,25 @@ mod tests {
             (go, done.unwrap())
         };
         let ((go_one, one), (go_two, two)) = (hang(), hang());
-        let third = workers.start(me).unwrap().recv().unwrap();
+        let third = workers.begin(me).unwrap().recv().unwrap();
         drop(go_two);
         let second = two.recv().unwrap();
         drop(go_one);
         assert_eq!(one.recv().unwrap(), first);
         assert!(first != second && second != third && third != first);
         // A task that panics ends its thread, not the others.
-        let lost = workers.start(|| -> () { std::panic::resume_unwind(Box::new(())) });
+        let lost = workers.begin(|| -> () { std::panic::resume_unwind(Box::new(())) });
         assert!(lost.unwrap().recv().is_none());
-        workers.start(me).unwrap().recv().unwrap();
+        workers.begin(me).unwrap().recv().unwrap();
     }
 
     #[test]
     fn worker_threads_exit_after_the_pool_is_dropped() {
-        let workers = Workers::default();
+        let workers = Workers::new(3);
         let shared = Arc::downgrade(&workers.0);
         let (go, wait) = channel::<()>();
-        let kept = workers.start(move || wait.recv().is_err()).unwrap();
-        workers.start(me).unwrap().recv().unwrap();
+        let kept = workers.begin(move || wait.recv().is_err()).unwrap();
+        workers.begin(me).unwrap().recv().unwrap();
         drop(workers);
         drop(go);
         assert!(kept.recv().unwrap());

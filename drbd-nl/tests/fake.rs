@@ -53,7 +53,7 @@ fn connect(node: u32) -> Operation {
     Operation::Connect {
         connection: connection(node),
         name: Some(["node2", "node1"][node as usize].into()),
-        options: Box::new(NetOptions::new().ko_count(3u32)),
+        options: Box::new(NetOptions::new().ko_count(3u32).verify_alg("sha1")),
     }
 }
 
@@ -238,7 +238,7 @@ fn a_split_brain_is_signalled_and_resolved_by_discarding_one_side() {
         pair.cluster.set_open("node2", Minor(0), true);
         let go = |plan: &drbd_nl::DiscardPlan| {
             let name = Some("node1".into());
-            two.discard_local_data(plan, name, NetOptions::new(), TIMEOUT)
+            two.discard_local_data(plan, name, NetOptions::new().verify_alg("sha1"), TIMEOUT)
         };
         assert_eq!(go(&plan).unwrap_err().kind(), ErrorKind::Busy);
         pair.cluster.set_open("node2", Minor(0), false);
@@ -308,7 +308,7 @@ fn resync_verify_resize_suspend_and_rename_commands_work_on_the_fake() {
                     minor,
                     options: ResizeOptions::new().size(SIZE / 2),
                 },
-                Outcome::Done,
+                Outcome::AlreadyThere,
             ),
         ] {
             pair.done(0, operation.clone());
@@ -878,6 +878,7 @@ fn calls_fail_while_the_module_is_unloaded_and_work_after_a_reload() {
         ErrorKind::ModuleNotLoaded
     );
     pair.cluster.load_module("node1");
+    assert_eq!(drbd.watch().unwrap_err().kind(), ErrorKind::ModuleNotLoaded);
     while watcher
         .next_update(Duration::from_millis(50))
         .unwrap()

@@ -19,6 +19,10 @@ mod json;
 #[path = "common/lines.rs"]
 #[allow(dead_code, reason = "shared with the transcripts")]
 mod lines;
+#[path = "lab/pair.rs"]
+mod pair;
+#[path = "lab/sequences.rs"]
+mod sequences;
 #[path = "common/text.rs"]
 #[allow(dead_code, reason = "shared with the transcripts")]
 mod text;
@@ -1943,6 +1947,7 @@ fn inner_a_watcher_reports_module_unload_and_reload_and_keeps_working() {
         matches!(update, Some(Update::ModuleLoaded(_))),
         "{update:?}"
     );
+    assert_eq!(drbd.watch().unwrap_err().kind(), ErrorKind::ModuleNotLoaded);
     drbd.reopen().unwrap();
     let new = Operation::NewResource {
         resource: r0(),

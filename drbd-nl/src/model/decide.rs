@@ -73,6 +73,16 @@ pub enum DemotionRisk {
         /// The number of requests that the peer has not confirmed.
         requests: u32,
     },
+    /// A peer's disk counts as current, but blocks of it differ, as after a verify or a resize.
+    #[non_exhaustive]
+    OutOfSync {
+        /// The volume.
+        volume: VolumeNumber,
+        /// The peer.
+        peer: String,
+        /// The amount that differs.
+        amount: Sectors,
+    },
 }
 
 impl fmt::Display for DemotionRisk {
@@ -94,6 +104,17 @@ impl fmt::Display for DemotionRisk {
                 f,
                 "{peer} has not answered {requests} requests on volume {volume}"
             ),
+            Self::OutOfSync {
+                volume,
+                peer,
+                amount,
+            } => {
+                write!(
+                    f,
+                    "{} KiB of volume {volume} differ on {peer}",
+                    amount.0.div_ceil(2)
+                )
+            }
         }
     }
 }
@@ -240,6 +261,12 @@ impl Resource {
                         volume,
                         peer: name,
                         disk_state: peer.peer_disk_state,
+                    });
+                } else if self.differs_from(peer) {
+                    behind.push(DemotionRisk::OutOfSync {
+                        volume,
+                        peer: name,
+                        amount: peer.out_of_sync(),
                     });
                 } else if peer.statistics.pending > 0 {
                     behind.push(DemotionRisk::InFlight {

@@ -135,7 +135,8 @@ impl Resource {
     }
 
     /// Whether all peers are connected, and every volume is current here and at
-    /// every peer that should have a copy, with no resync running.
+    /// every peer that should have a copy, with no resync running and no block known to differ. After a verify has
+    /// found differences, it is false until they are resynced.
     #[must_use]
     pub fn is_in_sync(&self) -> bool {
         let here = |device: &Device| {
@@ -143,7 +144,7 @@ impl Resource {
         };
         let there = |peer: &PeerDevice| {
             peer.replication == ReplicationState::Established
-                && (peer.peer_disk_state == DiskState::UpToDate
+                && (peer.peer_disk_state == DiskState::UpToDate && !self.differs_from(peer)
                     || peer.peer_intentional_diskless == Some(true))
         };
         self.is_connected()
@@ -152,6 +153,12 @@ impl Resource {
                 connection.peer_devices.len() == self.devices.len()
                     && connection.peer_devices.iter().all(there)
             })
+    }
+
+    /// Whether the local bitmap has blocks that differ at the peer. A node without a disk has no bitmap.
+    pub(super) fn differs_from(&self, peer: &PeerDevice) -> bool {
+        let has_disk = |device: &Device| device.disk_state != DiskState::Diskless;
+        peer.out_of_sync().0 > 0 && self.device(peer.volume).is_some_and(has_disk)
     }
 
     /// Whether this volume has never been used on any node: connected,

@@ -13,6 +13,8 @@ pub const ERR_DISK_CONFIGURED: i32 = 124;
 pub const ERR_NET_CONFIGURED: i32 = 125;
 pub const ERR_MINOR_INVALID: i32 = 127;
 pub const ERR_INTR: i32 = 129;
+pub const ERR_RESIZE_RESYNC: i32 = 130;
+pub const ERR_NO_PRIMARY: i32 = 131;
 pub const ERR_PAUSE_IS_SET: i32 = 134;
 pub const ERR_PAUSE_IS_CLEAR: i32 = 135;
 pub const ERR_NO_DISK: i32 = 138;
@@ -38,6 +40,8 @@ pub const SS_NEED_CONNECTION: i32 = -15;
 pub const SS_ALREADY_STANDALONE: i32 = -9;
 pub const SS_CW_FAILED_BY_PEER: i32 = -10;
 pub const SS_DEVICE_IN_USE: i32 = -12;
+pub const SS_NO_VERIFY_ALG: i32 = -14;
+pub const SS_LOWER_THAN_OUTDATED: i32 = -16;
 pub const SS_IN_TRANSIENT_STATE: i32 = -18;
 /// DRBD 9 only; the same number is `SS_OUTDATE_WO_CONN` in 8.4.
 pub const SS_INTERRUPTED: i32 = -21;

@@ -4,7 +4,7 @@
 //! [`FakeCluster`] has nodes with disks and links between them. A [`FakeNode`] is a [`Connector`]:
 //! [`Drbd::with_connector`](crate::Drbd::with_connector) makes the same handle from it as from the
 //! real kernel. Requests and answers are real messages; roles, connections, disks, data generations
-//! and their events follow the rules of the real kernel, as far as `tests/lab.rs` compares the two.
+//! and their events follow the rules of the real kernel, as far as the tests on nodes compare the two.
 //! Time passes only where a test lets it, a resync ends at once unless it is
 //! [held](FakeCluster::hold_resync), and no data is stored.
 //!
@@ -51,10 +51,12 @@ use std::time::Duration;
 /// - a node that a Primary does not reach but others do: it becomes Outdated, the Primary is told,
 ///   and the node catches up when the Primary reaches it or is demoted;
 /// - peers without a disk (`bitmap no`), which read and write at the others;
-/// - split brain, found on each connection.
+/// - split brain, found on each connection;
+/// - nodes that stay apart because their protocols, secrets or algorithms differ, or a disk is too small for the
+///   peer's data.
 ///
-/// Not simulated: quorum (it is always present), fencing, the helper call `disconnected`, and
-/// `after-sb-*`.
+/// Not simulated: quorum (it is always present), fencing, the helper call `disconnected`, `after-sb-*`, and the
+/// activity log, which a real disk needs applied before it is attached again.
 ///
 /// A node or disk that was not created is a mistake in the test: functions that name one panic.
 #[derive(Clone, Debug)]

@@ -281,6 +281,18 @@ fn every_timeout_is_kept_while_the_kernel_hangs() {
 }
 
 #[test]
+fn queries_to_a_hung_kernel_do_not_pile_up() {
+    let case = Case::new(Hang::Blocks, Backlog::None);
+    for _ in 0..30 {
+        assert!(timed_out(case.hung().snapshot(LIMIT / 10)));
+    }
+    // The case, its node, and the socket of each blocked query.
+    assert!(Arc::strong_count(&case.gate) <= 2 + 2 * 2);
+    case.gate.set(None);
+    case.drbd.snapshot(TIMEOUT).unwrap();
+}
+
+#[test]
 fn a_watcher_resyncs_after_a_hung_kernel_resumes() {
     for style in [Style::Blocking, Style::Async] {
         let case = Case::new(Hang::Blocks, Backlog::Overrun);

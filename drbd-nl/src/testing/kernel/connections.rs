@@ -132,6 +132,12 @@ impl Cluster {
     }
 
     fn meet(&mut self, a: usize, b: usize, name: &ResourceName) {
+        if !self.can_agree(a, b, name) {
+            for (at, peer) in self.ends(a, b, name) {
+                self.disconnected(at, name, peer, ConnectionState::Disconnecting);
+            }
+            return;
+        }
         let volumes = self.shared(a, b, name);
         let parted: Vec<_> = volumes
             .iter()
@@ -187,6 +193,9 @@ impl Cluster {
                     }
                 }
             });
+        }
+        for volume in &volumes {
+            self.agree_on_size(a, name, *volume);
         }
         for volume in parted {
             let (source, target) = if we { (b, a) } else { (a, b) };

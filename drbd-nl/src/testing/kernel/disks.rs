@@ -17,6 +17,7 @@ impl Cluster {
         let at = self.index(node);
         let disk = Disk {
             size: Sectors(sectors),
+            agreed: None,
             current: Uuid::JUST_CREATED,
             history: Vec::new(),
             state: DiskState::Inconsistent,
@@ -309,6 +310,15 @@ impl Cluster {
                 if self.role(at, &name) == Role::Primary && !peers.any(current) {
                     return refuse(codes::SS_NO_UP_TO_DATE_DISK, "");
                 }
+                let is_needed_by = |peer: &usize| {
+                    let mut others = self.peers(*peer, &name);
+                    others.retain(|other| *other != at);
+                    others.push(*peer);
+                    self.role(*peer, &name) == Role::Primary && !others.into_iter().any(current)
+                };
+                if state == DiskState::UpToDate && self.peers(at, &name).iter().any(is_needed_by) {
+                    return refuse(codes::SS_CW_FAILED_BY_PEER, "");
+                }
                 self.detach(at, minor);
                 Ok(())
             }
@@ -333,28 +343,36 @@ impl Cluster {
                 Ok(())
             }
             cmd::RESIZE => {
+                let resource = self.nodes[at].state.by_name(&name);
+                let mut peers = resource
+                    .iter()
+                    .flat_map(|it| &it.connections)
+                    .filter_map(|it| it.peer_device(volume));
+                if peers.any(|peer| peer.statistics.resync_total.is_some()) {
+                    return refuse(codes::ERR_RESIZE_RESYNC, "");
+                }
+                let has_peer = !self.peers(at, &name).is_empty();
+                if dialect == Dialect::V84 && has_peer && self.primaries(at, &name).is_empty() {
+                    return refuse(codes::ERR_NO_PRIMARY, "");
+                }
                 let nest = message.attrs.find(tla::RESIZE_PARMS).ok().flatten();
                 let wanted = nest
                     .and_then(|nest| ResizeOptions::decode(dialect, nest.nest()).ok())
                     .and_then(|options| options.size)
                     .filter(|size| *size > 0);
-                let limit = self.disk(at, &name, volume).map_or(0, |disk| disk.size.0);
-                if wanted.is_some_and(|wanted| wanted > limit) {
-                    return refuse(111, "");
-                }
-                let size = Sectors(wanted.unwrap_or(limit));
-                let mut nodes = self.peers(at, &name);
-                nodes.push(at);
-                for node in nodes {
-                    self.step(node, |state| {
-                        if let Some(device) = device_mut(state, &name, volume) {
-                            device.statistics.size = size;
-                        }
-                    });
-                }
+                self.resize(at, &name, volume, wanted.map(Sectors));
                 Ok(())
             }
             cmd::OUTDATE => {
+                if state == DiskState::Inconsistent {
+                    return refuse(codes::SS_LOWER_THAN_OUTDATED, "");
+                }
+                if state == DiskState::Outdated {
+                    return Err(Verdict(codes::SS_NOTHING_TO_DO, vec![]));
+                }
+                if self.role(at, &name) == Role::Primary && self.peers(at, &name).is_empty() {
+                    return refuse(codes::SS_NO_UP_TO_DATE_DISK, "");
+                }
                 if !self.peers(at, &name).is_empty() {
                     return refuse(codes::SS_CONNECTED_OUTDATES, "");
                 }
@@ -424,6 +442,13 @@ impl Cluster {
         {
             return refuse(114, "");
         }
+        let device = node
+            .state
+            .by_name(name)
+            .and_then(|resource| resource.device(volume));
+        if device.is_some_and(|device| disk.size < device.statistics.size) {
+            return refuse(111, "");
+        }
         let mut options = DiskOptions::defaults(node.voice.dialect);
         options.overlay(&given);
         self.step(at, |state| {
@@ -432,9 +457,10 @@ impl Cluster {
                 device.backing_dev = Some(path);
                 device.meta_disk = Some(meta);
                 device.options = Some(options);
-                device.statistics.size = disk.size;
             }
         });
+        self.set_size(at, name, volume, disk.agreed.unwrap_or(disk.size));
+        self.agree_on_size(at, name, volume);
         self.refresh(at, name, volume);
         self.set_disk_state(at, name, volume, disk.state);
         Ok(())
@@ -463,5 +489,8 @@ impl Cluster {
             }
         });
         self.set_disk_state(at, &name, volume, DiskState::Diskless);
+        if self.peers(at, &name).is_empty() && self.role(at, &name) != Role::Primary {
+            self.set_size(at, &name, volume, Sectors(0));
+        }
     }
 }

@@ -2,6 +2,7 @@
 //! what it announces. This file has the state; each file beside it has the
 //! rules for one part.
 
+mod agreement;
 mod announce;
 mod connections;
 mod disks;
@@ -41,6 +42,8 @@ type Peer = Option<NodeId>;
 #[derive(Clone, Debug)]
 struct Disk {
     size: Sectors,
+    /// The size of the device when this disk was last used.
+    agreed: Option<Sectors>,
     current: Uuid,
     /// Newest first.
     history: Vec<Uuid>,

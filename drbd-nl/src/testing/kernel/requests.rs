@@ -305,7 +305,10 @@ impl Cluster {
         };
         match message.command {
             cmd::DEL_RESOURCE => {
-                if !resource.devices.is_empty() || !resource.connections.is_empty() {
+                if !resource.connections.is_empty() {
+                    return refuse(codes::ERR_NET_CONFIGURED, "");
+                }
+                if !resource.devices.is_empty() {
                     return refuse(codes::ERR_RES_IN_USE, "");
                 }
                 self.step(at, |state| state.resources.retain(|r| r.name != *name));

@@ -1,5 +1,6 @@
 //! Resyncs.
 
+use super::agreement::algorithm;
 use super::{Cluster, Done, Peer, device_mut, peer_device_mut, refuse};
 use crate::model::{
     DiskState, PeerDevice, Relation, ReplicationState, ResourceName, Role, Sectors,
@@ -309,6 +310,12 @@ impl Cluster {
                 self.start_resync(at, other, name, volume);
             }
             _ => {
+                let options = self
+                    .towards(at, name, peer)
+                    .and_then(|c| c.options.as_ref());
+                if options.is_none_or(|options| algorithm(&options.verify_alg).is_none()) {
+                    return refuse(codes::SS_NO_VERIFY_ALG, "");
+                }
                 for replication in [ReplicationState::VerifyS, ReplicationState::Established] {
                     self.peer_device(at, name, peer, volume, |p| p.replication = replication);
                 }

@@ -47,7 +47,9 @@ impl Cluster {
             .filter(|volume| !self.has_data(at, name, *volume))
             .collect();
         let primary = self.role(at, name) == Role::Primary;
-        if primary && (stale.is_empty() || !force) {
+        let can_be_forced =
+            |volume: &VolumeNumber| self.disk_state(at, name, *volume) != DiskState::Diskless;
+        if primary && !(force && stale.iter().any(can_be_forced)) {
             return Err(Verdict(codes::SS_NOTHING_TO_DO, vec![]));
         }
         let peers = self.peers(at, name);
