@@ -5,7 +5,7 @@ use crate::activity_log::{
     replay_512,
 };
 use crate::create::{fill, write_superblock};
-use crate::device::{Access, Device};
+use crate::device::{Access, Device, is_attached};
 use crate::error::{Cause, Result};
 use crate::layout::Layout;
 use crate::placement::{BLOCK, Placement, Target, superblock_offset};
@@ -56,6 +56,8 @@ pub struct Applied {
     pub log_initialized: bool,
     /// The superblock was written; it is marked clean now.
     pub superblock_written: bool,
+    /// DRBD has the device attached. The log is the driver's then, and nothing was read or written.
+    pub attached: bool,
 }
 
 impl Applied {
@@ -165,8 +167,8 @@ pub fn activity_log_state(target: &Target) -> Result<ActivityLogState> {
 /// blocks may differ from the peer's. With `al-updates no` the log contains nothing, and the whole bitmap is marked,
 /// for every peer the metadata has room for; a slot that is still free is what a new peer will start from. Then the log
 /// is initialised and the superblock marked clean. The written bytes equal those of `drbdmeta apply-al`, except that
-/// drbd-utils up to 9.34 also apply a log that was switched off. A clean device is not changed, so it is right and
-/// cheap to call this before every attach.
+/// drbd-utils up to 9.34 also apply a log that was switched off. Neither a clean nor an attached device is
+/// changed, so it is right and cheap to call this before every attach, also a repeated one.
 ///
 /// The steps become durable in this order: bitmap, log, superblock. Each is read back. After a crash in between, call
 /// this again.
@@ -174,7 +176,7 @@ pub fn activity_log_state(target: &Target) -> Result<ActivityLogState> {
 /// # Errors
 /// `NoMetadata`; `Corrupt` if the superblock is inconsistent, or if the node was primary and the log cannot be replayed
 /// (nothing was written then, and only a full resynchronisation helps); `Unsupported` as for [`activity_log_state`];
-/// `InUse` if the device is attached; `ReadOnly`; `VerifyFailed`; and the errors of opening, reading and writing.
+/// `InUse` if something else uses the device; `ReadOnly`; `VerifyFailed`; and the errors of opening, reading and writing.
 ///
 /// # Privileges
 /// Permission to write the device.
@@ -182,6 +184,12 @@ pub fn activity_log_state(target: &Target) -> Result<ActivityLogState> {
 /// # Source
 /// `meta_apply_al` in drbd-utils v9.22.0, user/shared/drbdmeta.c.
 pub fn apply_activity_log(target: &Target) -> Result<Applied> {
+    if is_attached(&target.path) {
+        return Ok(Applied {
+            attached: true,
+            ..Applied::default()
+        });
+    }
     apply(&mut open(
         target,
         Access::Exclusive,
@@ -268,16 +276,26 @@ fn mark(o: &Opened, active: &[u32], applied: &mut Applied) -> Result<()> {
     }
     .div_ceil(8);
     let mut bits = 0;
-    let mut rest = active;
+    let (mut rest, mut written) = (active, Vec::new());
     while let Some(first) = rest.first() {
         let start = u64::from(*first) * extent_len;
         if start >= in_use {
             applied.beyond_end.extend_from_slice(rest);
             break;
         }
+        // Extents in the same or the next block are written together.
         let window = start & !(BLOCK - 1);
-        let end = (window + WINDOW).min(in_use);
-        let n = rest.partition_point(|e| u64::from(*e) * extent_len < end);
+        let mut end = start;
+        let adjoins = |extent: &&u32| {
+            let from = u64::from(**extent) * extent_len;
+            let near = from
+                < (end.next_multiple_of(BLOCK) + BLOCK)
+                    .min(window + WINDOW)
+                    .min(in_use);
+            end = from + extent_len;
+            near
+        };
+        let n = rest.iter().take_while(adjoins).count();
         let (these, later) = rest.split_at(n);
         rest = later;
         // Only up to the last block that changes. The last extent may be smaller.
@@ -299,9 +317,39 @@ fn mark(o: &Opened, active: &[u32], applied: &mut Applied) -> Result<()> {
             }
         }
         o.device.write(at, &bitmap)?;
-        o.device.flush_and_verify(at, &bitmap)?;
+        written.push((at, bitmap.len(), crc32c::crc32c(&bitmap)));
         applied.extents.extend_from_slice(these);
+    }
+    o.device.flush()?;
+    for (at, wrote, sum) in written {
+        if crc32c::crc32c(&o.device.read(at, wrote)?) != sum {
+            return Err(o.device.error(Some(at), Cause::Verify { wrote }));
+        }
     }
     applied.marked = Sectors(bits * 8);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+    use crate::device::crash::FLUSHES;
+
+    #[test]
+    fn scattered_extents_are_marked_with_one_flush() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(256 << 30).unwrap();
+        let target = Target::internal(file.path());
+        crate::create(&target, &crate::CreateOptions::default()).unwrap();
+        let mut opened = open(&target, Access::Exclusive, "mark").unwrap();
+        opened.sb.effective_size = Sectors(255 << 21);
+        let (extents, mut applied) = (
+            Vec::from_iter((0..60).map(|n| n * 1000)),
+            Applied::default(),
+        );
+        FLUSHES.set(0);
+        mark(&opened, &extents, &mut applied).unwrap();
+        assert_eq!((FLUSHES.get(), applied.extents), (1, extents));
+    }
 }

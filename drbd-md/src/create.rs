@@ -122,7 +122,7 @@ pub struct Created {
     pub offset: u64,
     /// The size that remains for data.
     pub usable: Sectors,
-    /// The signatures that were overwritten.
+    /// The signatures that are gone now. Those in the data area stay.
     pub overwritten: Vec<Signature>,
 }
 
@@ -180,11 +180,14 @@ pub fn create(target: &Target, options: &CreateOptions) -> Result<Created> {
         device.write(at, &zero_block)?;
         device.flush_and_verify(at, &zero_block)?;
     }
+    let left = probe::look(target, &device)?.signatures;
+    let mut overwritten = found.signatures;
+    overwritten.retain(|old| old.name.starts_with("drbd-") || !left.contains(old));
     Ok(Created {
         superblock: sb,
         offset: layout.superblock,
         usable: Sectors(layout.usable),
-        overwritten: found.signatures,
+        overwritten,
     })
 }
 

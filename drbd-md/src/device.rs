@@ -5,8 +5,9 @@ use std::cell::Cell;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use crate::error::{Cause, Error, Result};
 use crate::placement::BLOCK;
@@ -30,6 +31,9 @@ const BLKGETSIZE64: libc::c_ulong = {
     };
     read | ((size_of::<usize>() as libc::c_ulong) << 16) | 0x1272
 };
+
+/// How long a busy device is waited for. Newer kernels release a disk a moment after DRBD has detached it.
+const RELEASE: Duration = Duration::from_secs(2);
 
 /// What the device is opened for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,12 +117,21 @@ impl Device {
         if write && kind.is_block_device() {
             flags |= libc::O_EXCL;
         }
-        let open = |flags| {
-            OpenOptions::new()
+        let begun = Instant::now();
+        let open = |flags| loop {
+            let mut options = OpenOptions::new();
+            let opened = options
                 .read(true)
                 .write(write)
                 .custom_flags(flags)
-                .open(path)
+                .open(path);
+            let is_busy = opened
+                .as_ref()
+                .is_err_and(|e| e.raw_os_error() == Some(libc::EBUSY));
+            if !is_busy || begun.elapsed() >= RELEASE || is_attached(path) {
+                break opened;
+            }
+            std::thread::sleep(Duration::from_millis(5));
         };
         let mut direct = flags & libc::O_DIRECT != 0;
         let opened = match open(flags) {
@@ -262,10 +275,26 @@ impl Device {
 
     /// Waits until everything written is on stable storage.
     pub(crate) fn flush(&self) -> Result<()> {
+        #[cfg(test)]
+        crash::FLUSHES.set(crash::FLUSHES.get() + 1);
         self.file
             .sync_all()
             .map_err(|e| self.error(None, Cause::Os(e)))
     }
+}
+
+/// Tells whether a DRBD device holds this block device.
+pub(crate) fn is_attached(path: &Path) -> bool {
+    let Some(meta) = std::fs::metadata(path)
+        .ok()
+        .filter(|meta| meta.file_type().is_block_device())
+    else {
+        return false;
+    };
+    let (major, minor) = (libc::major(meta.rdev()), libc::minor(meta.rdev()));
+    let holders = std::fs::read_dir(format!("/sys/dev/block/{major}:{minor}/holders"));
+    let mut holders = holders.into_iter().flatten().flatten();
+    holders.any(|holder| holder.file_name().as_encoded_bytes().starts_with(b"drbd"))
 }
 
 fn block_size(file: &File) -> io::Result<u64> {
@@ -300,6 +329,7 @@ pub(crate) mod crash {
     thread_local! {
         /// How many writes are still complete; the write after them is the last action of this thread.
         pub(crate) static WRITES_LEFT: Cell<Option<u64>> = const { Cell::new(None) };
+        pub(crate) static FLUSHES: Cell<u64> = const { Cell::new(0) };
         /// How many blocks of the last write are written.
         pub(crate) static TORN: Cell<usize> = const { Cell::new(0) };
     }

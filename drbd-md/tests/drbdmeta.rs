@@ -7,7 +7,8 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use common::{Log, Random, difference, drbdmeta, run_drbdmeta, run_drbdmeta_at, scratch};
+use common::log::Log;
+use common::{Random, difference, drbdmeta, run_drbdmeta, run_drbdmeta_at, scratch};
 use drbd_md::{
     CreateOptions, ErrorKind, Flags, Overwrite, Target, activity_log_state, apply_activity_log,
     create, read,
@@ -238,7 +239,7 @@ fn killed_primary(image: &Path, seed: u64) -> (usize, Vec<u8>) {
             bytes[at + field..at + field + 2].copy_from_slice(&(r.next() as u16).to_be_bytes());
         }
         bytes[at + 8..at + 12].fill(0);
-        let sum = common::crc32c_raw(&bytes[at..at + 4096]);
+        let sum = common::log::crc32c_raw(&bytes[at..at + 4096]);
         bytes[at + 8..at + 12].copy_from_slice(&sum.to_be_bytes());
     }
     (from, bytes)

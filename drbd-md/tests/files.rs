@@ -224,7 +224,8 @@ fn create_refuses_to_overwrite_a_signature_and_names_it() {
         // device.
         let named = CreateOptions::default().overwrite(Overwrite::named(*name));
         let created = create(&image.target(), &named).unwrap();
-        assert_eq!(created.overwritten[0].name, *name);
+        let is_gone = !names(&image.target()).iter().any(|left| left == name);
+        assert_eq!(!created.overwritten.is_empty(), is_gone, "{name}");
         let blank = Image::new(128 * MIB);
         assert_eq!(
             create(&blank.target(), &CreateOptions::default())

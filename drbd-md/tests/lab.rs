@@ -160,7 +160,16 @@ fn inner_drbd_attaches_to_metadata_from_create() {
     } else {
         CreateOptions::default()
     };
-    create(&Target::internal(DISK), &options).unwrap();
+    let target = Target::internal(DISK);
+    // Linux 7 releases the disk a moment after `down` has returned.
+    for _ in 0..3 {
+        create(&target, &options).unwrap();
+        configure();
+        assert!(attach().status.success());
+        setup_ok(&["down", "r0"]);
+        drbd_md::wipe(&target).unwrap();
+    }
+    create(&target, &options).unwrap();
     configure();
     let out = attach();
     assert!(
@@ -307,9 +316,9 @@ fn inner_a_crashed_primary_attaches_only_after_the_log_is_applied() {
     // The driver has read the bits: KiB out of sync. No other block is, because
     // the peer was connected.
     assert_eq!(out_of_sync(), marked);
-    // Attached, it is in use.
-    let e = apply_activity_log(&target).unwrap_err();
-    assert_eq!(e.kind(), ErrorKind::InUse, "{e}");
+    // The steps that bring a resource up can be repeated.
+    let again = apply_activity_log(&target).unwrap();
+    assert!(again.attached && again.extents.is_empty() && !again.superblock_written);
     let e = create(&target, &CreateOptions::default()).unwrap_err();
     assert_eq!(e.kind(), ErrorKind::InUse, "{e}");
     // It can still be read.
@@ -411,7 +420,7 @@ fn inner_create_refuses_read_only_small_formatted_and_mounted_devices() {
     assert_eq!(e.kind(), ErrorKind::InUse, "{e}");
     ok("umount", &["/mnt"]);
     let created = create(&target, &named).unwrap();
-    assert_eq!(created.overwritten[0].name, "btrfs");
+    assert_eq!(created.overwritten, []);
 
     // A partition table.
     let mut mbr = [0; 512];

@@ -9,7 +9,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Output;
 
-use common::{Log, Random, cases, difference, drbdmeta, run_drbdmeta_at, scratch};
+use common::log::Log;
+use common::{Random, cases, difference, drbdmeta, run_drbdmeta_at, scratch};
 use drbd_md::{
     CreateOptions, Dump, ErrorKind, Flags, Format, Generations, Overwrite, PeerFlags, Placement,
     Sectors, Superblock, Target, Uuid, apply_activity_log, convert, create, dump_to_string,
