@@ -12,6 +12,7 @@ use bounded_read::Limit;
 
 use crate::error::{Error, ErrorKind, Problem, Result};
 use crate::model::{Config, MetaDisk};
+use crate::pieces::Pieces;
 use crate::quote::{is_plain, quoted, value_of};
 use crate::schema::{self, Drbdadm, Kind, Section, SkipIn};
 use crate::source::Sources;
@@ -36,7 +37,34 @@ use crate::syntax::{self, Body, Statement, Token};
 #[derive(Clone)]
 pub struct Document {
     name: PathBuf,
-    text: String,
+    text: Pieces,
+}
+
+/// A byte that is not UTF-8, as in an old comment, is held as this private character plus its value.
+const RAW_BYTES: u32 = 0x10_ff00;
+
+fn decode(bytes: &[u8]) -> String {
+    let raw = |byte: &u8| char::from_u32(RAW_BYTES + u32::from(*byte));
+    let chunks = bytes.utf8_chunks();
+    chunks
+        .flat_map(|chunk| {
+            chunk
+                .valid()
+                .chars()
+                .chain(chunk.invalid().iter().filter_map(raw))
+        })
+        .collect()
+}
+
+fn encode(text: &str) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(text.len());
+    for c in text.chars() {
+        match u32::from(c).checked_sub(RAW_BYTES) {
+            Some(raw @ 0x80..) => bytes.push(raw as u8),
+            _ => bytes.extend(c.encode_utf8(&mut [0; 4]).bytes()),
+        }
+    }
+    bytes
 }
 
 impl std::fmt::Debug for Document {
@@ -67,8 +95,7 @@ impl Document {
     pub fn parse(text: impl Into<String>, name: impl AsRef<Path>) -> Result<Document> {
         let text = text.into();
         let name = name.as_ref().to_owned();
-        let checked = syntax::tokens(&text, 0);
-        checked.map(drop).map_err(|problem| {
+        let text = Pieces::of(&text).map_err(|problem| {
             let mut sources = Sources::default();
             sources.add(&name, Arc::new(text.clone()));
             Error::new(
@@ -81,20 +108,20 @@ impl Document {
         Ok(Document { name, text })
     }
 
-    /// Reads a file.
+    /// Reads a file. Comments may be in any encoding, and are saved as they were.
     ///
     /// # Errors
     /// `Io`, and as [`Document::parse`].
     pub fn open(path: impl AsRef<Path>) -> Result<Document> {
         let path = path.as_ref();
-        let text = bounded_read::read_to_string(path, Limit::CONFIG)
+        let bytes = bounded_read::read(path, Limit::CONFIG)
             .map_err(|e| file_error("open", path, "read", e))?;
-        Document::parse(text, path)
+        Document::parse(decode(&bytes), path)
     }
 
     /// Returns the text with all edits.
     pub fn text(&self) -> &str {
-        &self.text
+        self.text.whole()
     }
 
     /// Returns the words of every statement in a block, and the words in front of every block in it. An empty list
@@ -107,7 +134,7 @@ impl Document {
     /// # Ok::<(), drbd_conf::Error>(())
     /// ```
     pub fn heads(&self, block: &[&str]) -> Vec<String> {
-        let Ok(tokens) = syntax::tokens(&self.text, 0) else {
+        let Ok(tokens) = syntax::tokens(self.text.around(block), 0) else {
             return Vec::new();
         };
         let statements = syntax::statements(&tokens).unwrap_or_default();
@@ -206,17 +233,26 @@ impl Document {
             ));
         }
         let statement = format!("{keyword} {};", value_of(keyword, value));
-        let (text, before) = (self.text.clone(), self.text.clone());
+        self.put(block, keyword, &statement)
+    }
+
+    /// Puts a statement in the place of the one with this keyword, or else at the end of the block.
+    fn put(&mut self, block: &[&str], keyword: &str, statement: &str) -> Result<()> {
+        let mut text = self.text.around(block).to_owned();
         match find(&text, block, keyword, false)? {
-            Found::Statement(from, to) => self.text.replace_range(from..to, &statement),
-            Found::Block(open, close, last) => self.insert(open, close, last, &[], &statement),
+            Found::Statement(from, to) => text.replace_range(from..to, statement),
+            Found::Block(open, close, last) => insert(&mut text, open, close, last, &[], statement),
             Found::Missing(depth, open, close, last) => {
-                self.insert(open, close, last, &block[depth..], &statement);
+                insert(&mut text, open, close, last, &block[depth..], statement)
             }
         }
-        if let Err(e) = Document::parse(self.text.as_str(), &self.name) {
-            self.text = before;
-            return Err(e);
+        self.replace(block, text)
+    }
+
+    /// Replaces the text around a block, unless the result cannot be parsed.
+    fn replace(&mut self, block: &[&str], text: String) -> Result<()> {
+        if let Err(whole) = self.text.replace(block, text) {
+            *self = Document::parse(whole, &self.name)?;
         }
         Ok(())
     }
@@ -233,17 +269,8 @@ impl Document {
     /// # Errors
     /// `Syntax` if the result cannot be parsed. The text then stays as it was.
     pub fn append(&mut self, block: &[&str], statement: &str) -> Result<()> {
-        let mut new = self.clone();
         // No statement has this keyword.
-        match find(&self.text, block, "\n", false)? {
-            Found::Statement(..) => {}
-            Found::Block(open, close, last) => new.insert(open, close, last, &[], statement),
-            Found::Missing(depth, open, close, last) => {
-                new.insert(open, close, last, &block[depth..], statement)
-            }
-        }
-        *self = Document::parse(new.text, new.name)?;
-        Ok(())
+        self.put(block, "\n", statement)
     }
 
     /// Removes a statement, or a block by the words in front of it. Tells whether it existed.
@@ -251,10 +278,12 @@ impl Document {
     /// # Errors
     /// None for a document that was parsed.
     pub fn remove(&mut self, block: &[&str], keyword: &str) -> Result<bool> {
-        let Found::Statement(from, to) = find(&self.text, block, keyword, true)? else {
+        let mut text = self.text.around(block).to_owned();
+        let Found::Statement(from, to) = find(&text, block, keyword, true)? else {
             return Ok(false);
         };
-        self.text.replace_range(with_line(&self.text, from, to), "");
+        text.replace_range(with_line(&text, from, to), "");
+        self.replace(block, text)?;
         Ok(true)
     }
 
@@ -278,14 +307,14 @@ impl Document {
             )
         };
         let mut fitting = Fitting {
-            text: &self.text,
+            text: self.text(),
             reader,
             place: Vec::new(),
             edits: Vec::new(),
             done: Vec::new(),
             fencing: Vec::new(),
         };
-        let tokens = syntax::tokens(&self.text, 0).map_err(broken)?;
+        let tokens = syntax::tokens(self.text(), 0).map_err(broken)?;
         fitting.statements(&syntax::statements(&tokens).map_err(broken)?);
         let Fitting {
             mut edits,
@@ -294,9 +323,11 @@ impl Document {
             ..
         } = fitting;
         edits.sort_by_key(|(range, _)| range.start);
+        let mut text = self.text().to_owned();
         for (range, new) in edits.into_iter().rev() {
-            self.text.replace_range(range, &new);
+            text.replace_range(range, &new);
         }
+        self.replace(&[], text)?;
         let section = match reader {
             Drbdadm::V84 => "disk",
             Drbdadm::V9 { .. } => "net",
@@ -311,60 +342,6 @@ impl Document {
         Ok(done)
     }
 
-    /// Inserts a statement in front of a `}`, in new blocks if needed.
-    fn insert(
-        &mut self,
-        open: usize,
-        close: usize,
-        last: Option<usize>,
-        blocks: &[&str],
-        what: &str,
-    ) {
-        let indent_of = |at: usize| {
-            let start = self.text[..at].rfind('\n').map_or(0, |i| i + 1);
-            let line = &self.text[start..at];
-            line[..line.len() - line.trim_start().len()].to_owned()
-        };
-        let outermost = open == usize::MAX;
-        let in_one_line = !outermost && !self.text[open..close].contains('\n');
-        if in_one_line && blocks.is_empty() {
-            let gap = if self.text[..close].ends_with(' ') {
-                ""
-            } else {
-                " "
-            };
-            self.text.insert_str(close, &format!("{gap}{what} "));
-            return;
-        }
-        let indent = match last {
-            _ if outermost => String::new(),
-            Some(at) if !in_one_line => indent_of(at),
-            _ => indent_of(open) + "  ",
-        };
-        let mut new = String::new();
-        for (i, block) in blocks.iter().enumerate() {
-            let _ = writeln!(new, "{indent}{}{block} {{", "  ".repeat(i));
-        }
-        let _ = writeln!(new, "{indent}{}{what}", "  ".repeat(blocks.len()));
-        for i in (0..blocks.len()).rev() {
-            let _ = writeln!(new, "{indent}{}}}", "  ".repeat(i));
-        }
-        if outermost {
-            if !self.text.is_empty() && !self.text.ends_with('\n') {
-                self.text.push('\n');
-            }
-            self.text.push_str(&new);
-            return;
-        }
-        let line = self.text[..close].rfind('\n').map_or(0, |i| i + 1);
-        if self.text[line..close].trim().is_empty() && line > open {
-            self.text.insert_str(line, &new);
-        } else {
-            let closing = indent_of(open);
-            self.text.insert_str(close, &format!("\n{new}{closing}"));
-        }
-    }
-
     /// Writes the file atomically, readable only by its owner if it contains a secret.
     ///
     /// On return it is on stable storage.
@@ -372,7 +349,61 @@ impl Document {
     /// # Errors
     /// `Io`.
     pub fn save(&self, path: impl AsRef<Path>) -> Result<()> {
-        save(path.as_ref(), &self.text)
+        save(path.as_ref(), self.text())
+    }
+}
+
+/// Inserts a statement in front of a `}`, in new blocks if needed.
+fn insert(
+    text: &mut String,
+    open: usize,
+    close: usize,
+    last: Option<usize>,
+    blocks: &[&str],
+    what: &str,
+) {
+    let indent_of = |at: usize| {
+        let start = text[..at].rfind('\n').map_or(0, |i| i + 1);
+        let line = &text[start..at];
+        line[..line.len() - line.trim_start().len()].to_owned()
+    };
+    let outermost = open == usize::MAX;
+    let in_one_line = !outermost && !text[open..close].contains('\n');
+    if in_one_line && blocks.is_empty() {
+        let gap = if text[..close].ends_with(' ') {
+            ""
+        } else {
+            " "
+        };
+        text.insert_str(close, &format!("{gap}{what} "));
+        return;
+    }
+    let indent = match last {
+        _ if outermost => String::new(),
+        Some(at) if !in_one_line => indent_of(at),
+        _ => indent_of(open) + "  ",
+    };
+    let mut new = String::new();
+    for (i, block) in blocks.iter().enumerate() {
+        let _ = writeln!(new, "{indent}{}{block} {{", "  ".repeat(i));
+    }
+    let _ = writeln!(new, "{indent}{}{what}", "  ".repeat(blocks.len()));
+    for i in (0..blocks.len()).rev() {
+        let _ = writeln!(new, "{indent}{}}}", "  ".repeat(i));
+    }
+    if outermost {
+        if !text.is_empty() && !text.ends_with('\n') {
+            text.push('\n');
+        }
+        text.push_str(&new);
+        return;
+    }
+    let line = text[..close].rfind('\n').map_or(0, |i| i + 1);
+    if text[line..close].trim().is_empty() && line > open {
+        text.insert_str(line, &new);
+    } else {
+        let closing = indent_of(open);
+        text.insert_str(close, &format!("\n{new}{closing}"));
     }
 }
 
@@ -687,7 +718,7 @@ fn save(path: &Path, text: &str) -> Result<()> {
             .create_new(true)
             .mode(0o600)
             .open(&new)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(&encode(text))?;
         file.set_permissions(fs::Permissions::from_mode(mode))?;
         file.sync_all()?;
         fs::rename(&new, path)?;

@@ -32,6 +32,7 @@ mod expand;
 mod lint;
 mod model;
 mod name;
+mod pieces;
 mod quote;
 mod schema;
 mod settings;

@@ -619,6 +619,13 @@ pub fn every_option() -> Vec<(Section, String, Vec<String>)> {
     all
 }
 
+/// The NAME of `after-sb-0pri discard-node-NAME`.
+pub(crate) fn discarded_node<'a>(option: &str, value: &'a str) -> Option<&'a str> {
+    value
+        .strip_prefix("discard-node-")
+        .filter(|_| option == "after-sb-0pri")
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]

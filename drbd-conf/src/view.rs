@@ -8,7 +8,7 @@ use crate::model::{
     Address, Connection, Host, HostName, MetaDisk, Proxy, Resource, Volume, VolumeOn,
 };
 use crate::name::{Name, same_host};
-use crate::schema::{Drbdadm, Section};
+use crate::schema::{self, Drbdadm, Section};
 use crate::settings::{After, Setting, Settings, Value, Written};
 
 /// A resource as one of its nodes sees it, with everything inherited and resolved.
@@ -497,6 +497,23 @@ impl Resource {
                 no("peer-tiebreaker");
             }
         }
+        let mut net = self.net_of(connection);
+        let policy = net.get("after-sb-0pri").cloned();
+        if let Some(policy) = policy
+            && let Some(node) = schema::discarded_node(policy.name, policy.raw())
+        {
+            let is_local = me.shared_names().iter().any(|name| same_host(name, node));
+            let value = Value::Word(if is_local {
+                "discard-local"
+            } else {
+                "discard-remote"
+            });
+            net.push(Setting {
+                value,
+                written: Written::default(),
+                ..policy.clone()
+            });
+        }
         let names = host.shared_names();
         PeerView {
             name: names.first().cloned().unwrap_or_default(),
@@ -504,7 +521,7 @@ impl Resource {
             connection: host.connection_name(),
             node_id: host.node_id,
             paths: Vec::new(),
-            net: self.net_of(connection),
+            net,
             peer_devices,
             volumes: host
                 .volumes

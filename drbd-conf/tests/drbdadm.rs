@@ -34,6 +34,19 @@ fn the_demos_configuration_is_brought_up_as_by_drbdadm() {
     assert!(steps > 10, "{steps}");
 }
 
+#[test]
+fn the_node_to_discard_is_local_or_remote_as_for_drbdadm() {
+    let Some(drbdadm) = drbdadm() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("drbd.conf");
+    let text = "global { usage-count no; disable-ip-verification; }
+        resource r0 { net { after-sb-0pri discard-node-beta; } device /dev/drbd1; disk /dev/x; meta-disk internal;
+        on alpha { address 10.0.0.1:7788; } on beta { address 10.0.0.2:7788; } }";
+    fs::write(&file, text).unwrap();
+    let found = drbdadm.compare(&file, &["alpha", "beta"]).expect("taken");
+    found.unwrap_or_else(|e| panic!("{e}"));
+}
+
 const DISK: Options = &[
     ("size", &["1G", "2048", "100M"]),
     ("on-io-error", &["pass_on", "call-local-io-error", "detach"]),

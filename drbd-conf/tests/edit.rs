@@ -254,3 +254,44 @@ fn a_generated_resource_file_is_accepted_by_drbdadm() {
         assert!(bad.text().is_err(), "{bad:?}");
     }
 }
+
+#[test]
+fn a_comment_in_another_encoding_survives_an_edit() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("r0.res");
+    std::fs::write(
+        &path,
+        b"# f\xfcr \xe2\x82\xac\nresource r0 { protocol A; }\n",
+    )
+    .unwrap();
+    let mut file = Document::open(&path).unwrap();
+    file.set(&["resource r0"], "protocol", "C").unwrap();
+    file.save(&path).unwrap();
+    assert_eq!(
+        std::fs::read(&path).unwrap(),
+        b"# f\xfcr \xe2\x82\xac\nresource r0 { protocol C; }\n"
+    );
+}
+
+#[test]
+fn edits_reach_their_block_however_the_blocks_share_lines() {
+    let mut file = Document::parse(
+        "resource a { } resource b {\n}\n# c\nresource c { x 1; }",
+        "x",
+    )
+    .unwrap();
+    file.set(&["resource b"], "x", "2").unwrap();
+    file.append(&["resource a"], "} resource d {").unwrap();
+    file.set(&["resource d"], "x", "4").unwrap();
+    file.append(&["resource c"], "}").unwrap_err();
+    assert!(file.remove(&["resource c"], "x").unwrap());
+    let value = |name: &str| file.get(&[&format!("resource {name}")], "x");
+    assert_eq!(
+        ["a", "b", "c", "d"].map(value),
+        [None, Some("2".into()), None, Some("4".into())]
+    );
+    assert_eq!(
+        file.heads(&[]),
+        ["resource a", "resource d", "resource b", "resource c"]
+    );
+}

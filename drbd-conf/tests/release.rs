@@ -247,3 +247,65 @@ fn an_option_given_twice_is_refused_by_drbdadm_9_and_accepted_after_the_rewrite(
         }
     }
 }
+
+/// Each option of drbd.conf(5) with each value that is a heading below it, or is in a list like `{yes | no}`.
+fn documented_values(release: &str) -> Vec<(String, String)> {
+    let root = uml_lab::unpack_packages(["drbd-utils"]).unwrap();
+    let page = root.join(format!("usr/share/man/man5/drbd.conf-{release}.5.gz"));
+    let page = testkit::drbd_utils::output(Command::new("zcat").arg(page));
+    let fonts = ["\\fB", "\\fI", "\\fR", "\\"];
+    let page = fonts
+        .iter()
+        .fold(String::from_utf8(page.stdout).unwrap(), |page, code| {
+            page.replace(code, "")
+        });
+    let lines: Vec<&str> = page.lines().collect();
+    let (mut depth, mut option, mut found) = (0, "", Vec::new());
+    for pair in lines.windows(2) {
+        depth += i32::from(pair[0].starts_with(".RS")) - i32::from(pair[0] == ".RE");
+        let mut words = pair[1]
+            .split([' ', ',', '{', '|', '}'])
+            .filter(|word| !word.is_empty());
+        if ![".PP", ".br"].contains(&pair[0]) {
+            continue;
+        }
+        if depth == 0 {
+            option = words.next().unwrap_or_default();
+        }
+        if depth > 0 || pair[1].contains('{') {
+            found.extend(words.map(|value| (option.to_owned(), value.to_owned())));
+        }
+    }
+    found
+}
+
+#[test]
+fn every_value_in_the_manual_page_is_read_exactly_if_its_drbdadm_accepts_it() {
+    let Some(readers) = readers() else { return };
+    for ((reader, program), release) in readers.iter().zip(["8.4", "9.0"]) {
+        let (documented, mut tried) = (documented_values(release), 0);
+        for (section, name, _) in every_option() {
+            for (_, value) in documented.iter().filter(|(option, _)| *option == name) {
+                let text = one(section, &name, value);
+                let (read, said) = reads(program, &text);
+                let ours = Config::parse(&text, "drbd.conf").is_ok_and(|it| it.is_read_by(*reader));
+                assert_eq!(ours, read, "{reader}: {name} {value}: {said}");
+                tried += 1;
+            }
+        }
+        assert!(tried > 25, "{tried}");
+    }
+}
+
+#[test]
+fn a_volume_without_meta_disk_is_read_only_by_drbdadm_9() {
+    let Some(readers) = readers() else { return };
+    let text = with("volume 0 { device minor 1; disk /dev/y; }", "")
+        .replace("device /dev/drbd1; disk /dev/x; meta-disk internal;", "");
+    let config = Config::parse(&text, "drbd.conf").unwrap();
+    for (reader, program) in &readers {
+        let (read, said) = reads(program, &text);
+        assert_eq!(read, *reader != Drbdadm::V84, "{said}");
+        assert_eq!(config.is_read_by(*reader), read, "{said}");
+    }
+}

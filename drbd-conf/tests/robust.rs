@@ -151,3 +151,21 @@ proptest! {
         try_all(&text.into_iter().collect::<String>());
     }
 }
+
+#[test]
+fn a_resource_with_more_hosts_than_node_ids_is_refused() {
+    let host = |n| {
+        format!(
+            "on h{n} {{ address 10.0.{}.{}:7788; }}\n",
+            n / 250,
+            n % 250 + 1
+        )
+    };
+    let hosts: String = (0..3000).map(host).collect();
+    let mesh: String = (0..3000).map(|n| format!(" h{n}")).collect();
+    let text = format!(
+        "resource r0 {{ device minor 1; disk /dev/x;\n{hosts}connection-mesh {{ hosts{mesh}; }} }}"
+    );
+    let error = Config::parse(&text, "drbd.conf").unwrap_err();
+    assert!(error.to_string().contains("more than 32 hosts"), "{error}");
+}

@@ -150,6 +150,10 @@ impl Builder {
             if volume.diskless {
                 volume.meta_disk = None;
             } else if volume.meta_disk.is_none() && volume.disk.is_some() {
+                let instead = Some("meta-disk internal;".to_owned());
+                self.readers(volume.span, Readers::V9, instead, || {
+                    "a volume without \"meta-disk\"".into()
+                });
                 volume.meta_disk = Some(MetaDisk::Internal);
             }
         }

@@ -1,5 +1,6 @@
 //! Explicit connections (DRBD 9), and DRBD Proxy.
 
+use super::resource::{HOSTS_MAX, too_many_hosts};
 use super::words::{Checked, Seen, Words, address, address_at, integer32, port, unknown};
 use super::{Builder, Mesh};
 use crate::error::Problem;
@@ -154,6 +155,9 @@ impl Builder {
                 "skip" => self.skip(st, SkipIn::Path)?,
                 _ => return Err(unknown(st, "hosts or net")),
             }
+        }
+        if hosts.len() > HOSTS_MAX {
+            return Err(too_many_hosts(st.span()));
         }
         if hosts.len() < 2 {
             let text = "expected at least two \"hosts\" in this mesh";

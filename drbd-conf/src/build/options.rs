@@ -300,6 +300,11 @@ impl Builder {
                 }
                 Value::Number { value, unit }
             }
+            OptionKind::Words(_) if schema::discarded_node(spec.name, text).is_some() => {
+                let instead = Some("after-sb-0pri disconnect;".to_owned());
+                self.readers(token.span, Readers::V84, instead, || format!("\"{text}\""));
+                Value::Text(text.into())
+            }
             OptionKind::Words(words) => {
                 let is = |word: &&&str| match spec.name {
                     "protocol" => word.eq_ignore_ascii_case(text),

@@ -195,6 +195,14 @@ impl Builder {
         // Missing statements are only reported if nothing else is wrong with
         // the section.
         draft.whole &= self.errors.len() == before;
+        if resource.hosts.len() == HOSTS_MAX {
+            // The hosts after the first one too many add nothing to the message.
+            return if std::mem::take(&mut draft.whole) {
+                Err(too_many_hosts(st.span()))
+            } else {
+                Ok(())
+            };
+        }
         if resource.hosts.is_empty() {
             resource.hosts.reserve_exact(2);
         }
@@ -500,4 +508,16 @@ fn add_volume(volumes: &mut Vec<Volume>, volume: Volume) -> Checked<()> {
             Ok(())
         }
     }
+}
+
+/// DRBD has this many node ids.
+pub(super) const HOSTS_MAX: usize = 32;
+
+pub(super) fn too_many_hosts(span: Span) -> Problem {
+    Problem::error(
+        span,
+        "out-of-range",
+        format!("more than {HOSTS_MAX} hosts in one resource"),
+    )
+    .remedy("DRBD connects no more; remove some")
 }
