@@ -8,7 +8,7 @@
 //! reads the running state from a file instead of from drbdsetup, so that
 //! neither side asks a kernel, and has to read its file each time; the time to
 //! start an empty process is shown too. Aims: 50 MB/s; resolving and adjusting
-//! at least 20 times faster. Only compare results of one run.
+//! at least 20 times faster; an edit costs the same in a file of any size. Only compare results of one run.
 //!
 //! `cargo bench -p benches --bench conf_adjust`
 
@@ -21,7 +21,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use benches::allocations::{Counting, allocations};
-use drbd_conf::{Config, NodeView, Running, RunningConnection, RunningVolume, Step, adjust_all};
+use drbd_conf::{
+    Config, Document, NodeView, Running, RunningConnection, RunningVolume, Step, adjust_all,
+};
 use drbd_nl::{Dialect, Operation};
 use nix::sys::resource::{UsageWho, getrusage};
 use uml_lab::Lab;
@@ -174,6 +176,18 @@ fn main() -> Result<(), Box<dyn Error>> {
             megabytes / most,
             megabytes / least,
             allocated as f64 / resources as f64
+        );
+    }
+
+    for resources in if once { [10, 100] } else { [100, 10_000] } {
+        let mut file = Document::parse(text(resources)?, "large.conf")?;
+        let [all, ..] = time(samples, 1, || {
+            let mut set = |i| file.set(&[&format!("resource r{i}"), "net"], "timeout", "50");
+            Ok((0..resources).try_for_each(&mut set)?)
+        })?;
+        println!(
+            "set an option in each of {resources} resources: {:.1} µs each",
+            all * 1e6 / resources as f64
         );
     }
 

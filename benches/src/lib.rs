@@ -4,6 +4,7 @@
 pub mod allocations;
 pub mod recorded;
 pub mod rival;
+pub mod versus;
 
 /// Prints a figure for `./measure`, if that has started the bench.
 pub fn figure(row: &str, column: &str, value: f64) {
