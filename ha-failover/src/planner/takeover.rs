@@ -654,22 +654,25 @@ impl Planner<'_> {
         peer: &str,
         fallback_remedy: &str,
     ) -> bool {
+        let mut remedy = format!("connect to {peer} if its disk can still be read");
         let evidence = match self.facts.replica().standing {
             Standing::Behind(Behind::Recorded(record)) => format!(
                 "{peer} continued without this node, and acknowledged writes that are missing \
                  here (according to {record})"
             ),
-            Standing::Unknown(Doubt::RecordUnseen) => format!(
-                "failover-agent may have let {peer} continue without this node: its record in \
-                 etcd has not been read here"
-            ),
+            Standing::Unknown(Doubt::RecordUnseen) => {
+                remedy += ", or have the agent read the record with `failover disarm ignore --reason TEXT`";
+                format!(
+                    "failover-agent may have let {peer} continue without this node: its record in \
+                     etcd has not been read here"
+                )
+            }
             Standing::Unknown(Doubt::ResyncUnconfirmed) => format!(
                 "{peer} never confirmed the end of the last resync to this node, and may have acknowledged writes alone since"
             ),
             _ => return false,
         };
-        let remedy =
-            format!("connect to {peer} if its disk can still be read; otherwise {fallback_remedy}");
+        let remedy = format!("{remedy}; otherwise {fallback_remedy}");
         self.add_error(Code::DataMayBeStale, self.resource_name(), evidence, remedy);
         true
     }

@@ -511,7 +511,7 @@ impl Judge<'_> {
         let (name, here, peer) = (self.name, self.here, one_of(&self.disconnected(drbd)));
         if self.resource.engine() == Some(crate::placement::EngineKind::Etcd) {
             return Some(format!(
-                "I/O resumes when DRBD reconnects to {peer}, or when failover-agent reaches etcd; until then the agent keeps the containers off the network, or stops them. If neither can return, `failover takeover {name}` on {here} says how to continue"
+                "I/O resumes when DRBD reconnects to {peer}, or when failover-agent has recorded the loss in etcd; until then the agent keeps the containers off the network, or stops them. If `failover-agent status` shows that neither can happen, `failover takeover {name}` on {here} says how to continue"
             ));
         }
         Some(format!(

@@ -196,7 +196,8 @@ fn link_problems(name: &str, here: &str, drbd: &Drbd) -> Vec<Problem> {
         let text = if facts.given_up() {
             advice!(
                 "{peer} is not connected (StandAlone){impact}. Check `failover status {name}` on {peer}; \
-                 unless both nodes have written, {} reconnects them",
+                 unless both nodes have written, {} reconnects them. If DRBD drops the connection again, the \
+                 kernel log says why; a node that was restored from an image needs `wipe-metadata`",
                 Run::Up.of(name).on(here)
             )
         } else {
