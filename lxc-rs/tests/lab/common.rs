@@ -16,6 +16,8 @@ use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 use uml_lab::{Lab, Node};
 
+/// Access for user 7, and none for the owning group.
+pub(crate) const ACL: &[u8] = b"\x02\0\0\0\x01\0\x07\0\xff\xff\xff\xff\x02\0\x07\0\x07\0\0\0\x04\0\0\0\xff\xff\xff\xff\x10\0\x07\0\xff\xff\xff\xff\x20\0\0\0\xff\xff\xff\xff";
 pub(crate) const LONG: Duration = Duration::from_secs(60);
 
 /// For [`allocated`]: otherwise memory that the C library caches would count as
@@ -31,6 +33,7 @@ pub(crate) fn in_node(tests: &[&str], defaults: &[(&str, &str)]) {
             "attr",
             "btrfs-progs",
             "busybox-static",
+            "e2fsprogs",
             "lxc",
             "rsync",
             "uidmap",

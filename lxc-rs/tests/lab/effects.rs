@@ -1,8 +1,8 @@
-//! A change of a running container has the effect that was asked for, and no other.
+//! A change of a container has the effect that was asked for, and no other.
 
 use std::fs;
 
-use lxc_rs::{Container, CreateSpec, LxcPath, Mount, Outcome};
+use lxc_rs::{CloneOptions, Container, CreateSpec, LxcPath, Mount, Outcome};
 use nix::mount::{MsFlags, mount};
 
 use crate::common::*;
@@ -94,4 +94,31 @@ fn inner_a_new_container_is_confined_unless_asked_otherwise() {
     let new = |called| CreateSpec::new(name(called)).populate_send(minimal);
     assert!(filter(&started(&store, new("m1"))));
     assert!(!filter(&started(&store, new("m2").unconfined())));
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_a_copy_by_liblxc_keeps_acls_and_writes_nothing_through_a_link() {
+    let store = store("looped");
+    oracle("modprobe", &["loop"]);
+    let original = create(&store, "m1");
+    let (root, outside) = (
+        original.dir().join("rootfs"),
+        store.as_path().join("marker"),
+    );
+    fs::write(&outside, "host").unwrap();
+    std::os::unix::fs::symlink(&outside, root.join("etc/hostname")).unwrap();
+    fs::write(root.join("data"), "kept").unwrap();
+    xattr::set(root.join("data"), "system.posix_acl_access", ACL).unwrap();
+
+    let options = CloneOptions::new().backing("loop", None).size(32 << 20);
+    let copy = done(original.clone_to(name("m2"), &options, LONG));
+    assert_eq!(fs::read_to_string(&outside).unwrap(), "host");
+    start(&copy);
+    assert_eq!(sh(&copy, "cat /etc/hostname"), "m2");
+    let data = format!("/proc/{}/root/data", copy.init_pid().unwrap().unwrap());
+    let acl = xattr::get(data, "system.posix_acl_access").unwrap();
+    assert_eq!(acl.as_deref(), Some(ACL));
+    stop(&copy);
+    done(copy.destroy(LONG));
 }

@@ -79,6 +79,7 @@ const MORE: &[&str] = &[
     "effects::inner_a_bind_mount_has_its_flags_and_keeps_what_it_covers",
     "effects::inner_a_device_rule_leaves_the_other_devices_usable",
     "effects::inner_a_new_container_is_confined_unless_asked_otherwise",
+    "effects::inner_a_copy_by_liblxc_keeps_acls_and_writes_nothing_through_a_link",
     "live::inner_ttys_carry_input_and_output_and_the_console_log_is_read",
     "live::inner_reboot_replaces_init_or_has_an_unknown_outcome_if_init_ignores_the_signal",
     "live::inner_a_foreground_start_reports_the_exit_status_of_init",

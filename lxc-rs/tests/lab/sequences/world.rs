@@ -15,14 +15,12 @@ use nix::unistd::{ForkResult, fork};
 
 use super::observe::{self, Tree, item, with_root};
 use super::step::{Call, Cut, Features, How, KEYS, Step};
-use crate::common::{self, LONG, eventually, oracle};
+use crate::common::{self, ACL, LONG, eventually, oracle};
 
 const HOST_FILE: &str = "/run/file-of-the-host";
 const HOOK: &str = "/run/clone-hook";
 /// While it exists, the hook hangs.
 const SLOW: &str = "/run/slow";
-/// Access for user 7, and none for the owning group.
-const ACL: &[u8] = b"\x02\0\0\0\x01\0\x07\0\xff\xff\xff\xff\x02\0\x07\0\x07\0\0\0\x04\0\0\0\xff\xff\xff\xff\x10\0\x07\0\xff\xff\xff\xff\x20\0\0\0\xff\xff\xff\xff";
 /// The items whose values [`Step::Clear`] compares.
 const WATCHED: [&str; 6] = [
     "lxc.mount.entry",
