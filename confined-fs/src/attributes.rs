@@ -21,6 +21,8 @@ pub struct Loss {
     pub path: PathBuf,
     /// What of it is missing.
     pub what: String,
+    /// It only says how Btrfs stores the data, such as compression, and means nothing on another file system.
+    pub is_storage_hint: bool,
 }
 
 impl Loss {
@@ -29,6 +31,7 @@ impl Loss {
         Self {
             path: path.into(),
             what: what.into(),
+            is_storage_hint: false,
         }
     }
 }
@@ -87,7 +90,10 @@ impl Attributes {
         for (name, value) in &self.xattrs {
             if let Err(error) = inode.set_xattr(name, value) {
                 let what = format!("extended attribute {}: {}", name.display(), error.kind());
-                lost.push(Loss::new(path, what));
+                lost.push(Loss {
+                    is_storage_hint: name.as_encoded_bytes().starts_with(b"btrfs."),
+                    ..Loss::new(path, what)
+                });
             }
         }
         inode.set_mode(self.mode)?;
@@ -105,7 +111,10 @@ impl Locks {
     /// refuses are added to `lost`.
     pub fn set_flags(&mut self, inode: &Inode, path: &Path, flags: Flags, lost: &mut Vec<Loss>) {
         if inode.set_flags(flags.unlocked()).is_err() {
-            lost.push(Loss::new(path, format!("inode flags {flags}")));
+            lost.push(Loss {
+                is_storage_hint: flags.are_storage_hints(),
+                ..Loss::new(path, format!("inode flags {flags}"))
+            });
         } else if flags != flags.unlocked() {
             self.0.push((path.to_owned(), flags));
         }

@@ -20,6 +20,9 @@ const LETTERS: [(u32, char); 9] = [
 /// Immutable and append-only.
 const LOCKS: u32 = 0x30;
 
+/// Compressed, not compressed, and no copy-on-write.
+const STORAGE_HINTS: u32 = 0x0080_0404;
+
 /// A numeric user and group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Owner {
@@ -78,6 +81,11 @@ impl Flags {
     #[must_use]
     pub fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
+    }
+
+    /// Whether all of them only say how Btrfs stores the data.
+    pub(crate) fn are_storage_hints(self) -> bool {
+        self.0 & !STORAGE_HINTS == 0
     }
 
     /// Without immutable and append-only, which forbid changes.
