@@ -18,7 +18,7 @@ use crate::descriptor::{DIRECTORY, What, id_in, target, target_in, what_is};
 use crate::error::{Error, ErrorKind, MountedAt, Request, Result};
 use crate::filesystem::{filesystem_info, sync, wait_cleaned_since};
 use crate::mounts::{self, Mounts};
-use crate::quota::forget_group;
+use crate::quota::forget_stale_groups;
 use crate::roots::path_of_id;
 use crate::subvolume::{self, Subvolume};
 use crate::types::{SubvolId, check_name};
@@ -40,6 +40,8 @@ pub struct DeleteOptions {
 enum Wait {
     #[default]
     Nothing,
+    /// The deletion is one of several, and what follows the last one covers it.
+    Deferred,
     Commit,
     Cleaned(Duration),
 }
@@ -67,7 +69,7 @@ impl DeleteOptions {
     /// The same options without any waiting.
     pub(crate) fn without_waiting(&self) -> Self {
         Self {
-            wait: Wait::Nothing,
+            wait: Wait::Deferred,
             ..self.clone()
         }
     }
@@ -442,7 +444,6 @@ fn finish(
         Err(Errno::ENOENT) if options.absent_is_success => Deleted::WasAbsent,
         answer => {
             Request::Delete.change(fs, shown, answer)?;
-            forget_group(fs, id);
             Deleted::Done(id)
         }
     };
@@ -450,10 +451,11 @@ fn finish(
     wait(fs, &[id], options).map(|()| done)
 }
 
-/// Waits for deleted subvolumes as `options` request.
+/// Waits for deleted subvolumes as `options` request, and tidies up the quota groups.
 fn wait(fs: BorrowedFd<'_>, ids: &[SubvolId], options: &DeleteOptions) -> Result<()> {
     let begun = Instant::now();
     let waited = match options.wait {
+        Wait::Deferred => return Ok(()),
         Wait::Nothing => Ok(()),
         Wait::Commit => sync(fs),
         Wait::Cleaned(timeout) => {
@@ -464,5 +466,9 @@ fn wait(fs: BorrowedFd<'_>, ids: &[SubvolId], options: &DeleteOptions) -> Result
             sync(fs).and_then(|()| ids.iter().try_for_each(cleaned))
         }
     };
-    waited.map_err(Error::after_change)
+    waited.map_err(Error::after_change)?;
+    if let Some(newest) = ids.iter().max() {
+        forget_stale_groups(fs, *newest, matches!(options.wait, Wait::Cleaned(_)));
+    }
+    Ok(())
 }

@@ -16,7 +16,7 @@ use nix::sys::stat::Mode;
 use crate::descriptor::{DIRECTORY, What, target, target_in, what_is};
 use crate::error::{Error, ErrorKind, Request, Result};
 use crate::info::{Access, SubvolumeInfo};
-use crate::quota::resume_accounting;
+use crate::quota::{is_in_group, resume_accounting};
 use crate::types::{QgroupId, SubvolId, check_name};
 use crate::uapi;
 
@@ -239,9 +239,9 @@ impl Subvolume {
     /// these qgroups from the beginning, in addition to its own; see
     /// [`create_in_qgroups`](Self::create_in_qgroups).
     ///
-    /// That can stop the kernel's accounting for the whole file system, so a rescan is begun; see
-    /// [`wait_quota_rescan`](crate::wait_quota_rescan). Without `CAP_SYS_ADMIN` it is not, and no limit holds until
-    /// the administrator's rescan.
+    /// That can stop the kernel's accounting for the whole file system, as can any snapshot of a member. So a rescan is
+    /// begun; see [`wait_quota_rescan`](crate::wait_quota_rescan). Without `CAP_SYS_ADMIN` it is not, and no limit
+    /// holds until the administrator's rescan.
     ///
     /// # Errors
     ///
@@ -260,7 +260,7 @@ impl Subvolume {
         let answer = uapi::snap_create(parent, self.as_fd(), bytes, read_only, &raw(qgroups));
         let both = || format!("{} as {}", target(self.as_fd()), target_in(parent, name));
         Request::Snapshot.change(parent, both, answer)?;
-        if !qgroups.is_empty() {
+        if !qgroups.is_empty() || self.id().is_ok_and(|id| is_in_group(parent, id)) {
             resume_accounting(parent).map_err(Error::after_change)?;
         }
         open_new(Request::Snapshot, parent, name).map_err(Error::after_change)

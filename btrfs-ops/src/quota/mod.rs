@@ -13,6 +13,7 @@ use crate::deadline::within_on;
 use crate::descriptor::target;
 use crate::error::{Error, ErrorKind, Request, Result};
 use crate::filesystem::sync;
+use crate::roots::is_live_or_pending;
 use crate::search::{Item, Key, search_tree};
 use crate::types::{Bytes, QgroupId, SubvolId};
 use crate::uapi;
@@ -183,6 +184,12 @@ fn begin_rescan(fs: BorrowedFd<'_>) -> Result<()> {
 
 /// Makes the kernel count again if a change that is committed has stopped it.
 pub(crate) fn resume_accounting(fs: BorrowedFd<'_>) -> Result<()> {
+    /// The change has also cancelled a running rescan, which notices that after its current tree block.
+    const CANCELLATION: Duration = Duration::from_millis(500);
+    let begun = Instant::now();
+    while begun.elapsed() < CANCELLATION && quota_rescan_runs(fs).unwrap_or(false) {
+        std::thread::sleep(Duration::from_millis(2));
+    }
     match accounting(fs) {
         Ok(Some(Accounting::Inconsistent)) => begin_rescan(fs),
         Err(error) if error.kind() != ErrorKind::Permission => Err(error),
@@ -230,13 +237,27 @@ fn word(data: &[u8], index: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*data.get(index * 8..)?.first_chunk()?))
 }
 
-/// Removes the group of a deleted subvolume, which Linux before 6.11 keeps for ever. A member of another group stays,
-/// because its removal would make the usage inconsistent.
-pub(crate) fn forget_group(fs: BorrowedFd<'_>, id: SubvolId) {
+/// Whether a subvolume is a member of a group, as far as the caller may see.
+pub(crate) fn is_in_group(fs: BorrowedFd<'_>, id: SubvolId) -> bool {
     let id = QgroupId::from(id).raw();
-    if relations(fs, id, id).is_ok_and(|groups| groups.is_empty()) {
-        // It is refused without quotas, and by kernels that remove the group themselves.
-        let _ = uapi::qgroup_create(fs, id, false);
+    relations(fs, id, id).is_ok_and(|groups| !groups.is_empty())
+}
+
+/// Removes the groups of the subvolumes up to `newest` that are deleted and cleaned, which Linux before 6.11 keeps for
+/// ever. `commits` first brings the figures up to date. Errors are ignored, because a later call tries again.
+pub(crate) fn forget_stale_groups(fs: BorrowedFd<'_>, newest: SubvolId, commits: bool) {
+    if commits && matches!(accounting(fs), Ok(Some(_))) {
+        let _ = sync(fs);
+    }
+    for group in qgroups(fs).ok().flatten().unwrap_or_default() {
+        // Removing a group that still has a usage would stop the accounting.
+        if group.id <= newest.into()
+            && group.referenced == Bytes(0)
+            && SubvolId::new(group.id.number)
+                .is_ok_and(|id| matches!(is_live_or_pending(fs, id), Ok(None)))
+        {
+            let _ = uapi::qgroup_create(fs, group.id.raw(), false);
+        }
     }
 }
 

@@ -107,6 +107,16 @@ fn routine_work_raises_no_alarm_and_leaves_no_quota_group() {
         assert_eq!(alarms(&store), []);
     }
     assert_eq!(groups(), before);
+
+    // A deletion that does not wait leaves the group to a later one.
+    for name in ["first", "second"] {
+        Subvolume::create(&root, name).unwrap();
+    }
+    let first = delete(&root, "first", &DeleteOptions::new()).unwrap();
+    btrfs_ops::wait_cleaned(&root, first.id().unwrap(), DEADLINE).unwrap();
+    sync(&root).unwrap();
+    delete(&root, "second", &DeleteOptions::new().durable()).unwrap();
+    assert!(!groups().contains(&first.id().unwrap().into()));
 }
 
 #[test]
@@ -116,12 +126,22 @@ fn a_snapshot_into_a_group_keeps_the_limits_of_others() {
     let root = store.root();
     let tenant = Subvolume::create(&root, "tenant").unwrap().id().unwrap();
     limit_qgroup(&root, tenant.into(), Some(Bytes(12 << 20)), None).unwrap();
-    image
+    let member = image
         .snapshot_in_qgroups(&root, "copy", Access::ReadWrite, &[GROUP])
         .unwrap();
-    common::until("the rescan has ended", || {
-        !btrfs_ops::quota_rescan_runs(&root).unwrap()
-    });
+    let rescanned = || {
+        common::until("the rescan has ended", || {
+            !btrfs_ops::quota_rescan_runs(&root).unwrap()
+        });
+        sync(&root).unwrap();
+        assert_eq!(alarms(&store), []);
+    };
+    rescanned();
+    // The second one stops the rescan that the first has begun.
+    for name in ["of-member", "again"] {
+        member.snapshot(&root, name, Access::ReadWrite).unwrap();
+    }
+    rescanned();
     let written = (0..40).try_for_each(|n| {
         sync(&root).unwrap();
         write(&store, &format!("tenant/{n}"), 1)

@@ -145,7 +145,8 @@ fn each_operation_stays_within_its_number_of_system_calls() {
     assert_eq!((info.len(), ioctls(info)), (1, 1), "{info:#?}");
     // The request, and opening and checking the new subvolume.
     assert_eq!((create.len(), ioctls(create)), (4, 1), "{create:#?}");
-    assert_eq!((snapshot.len(), ioctls(snapshot)), (4, 1), "{snapshot:#?}");
+    // A snapshot also asks whether its source is in a quota group.
+    assert_eq!((snapshot.len(), ioctls(snapshot)), (7, 3), "{snapshot:#?}");
     assert!(ioctls(listing) <= 6, "{listing:#?}");
 }
 
