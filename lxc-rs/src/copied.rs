@@ -88,7 +88,7 @@ impl ConfigFile {
     }
 
     /// The value that applies, including included files.
-    fn effective(&self, key: &str) -> Option<std::ffi::OsString> {
+    pub(crate) fn effective(&self, key: &str) -> Option<std::ffi::OsString> {
         let items = self.expanded(Path::new("/"));
         let last = items.into_iter().rfind(|item| item.key == key);
         last.map(|item| item.value)

@@ -31,6 +31,7 @@ use crate::wire::{Edit, Event, Filled, Owner, Reply, Verb};
 /// The restrictions of LXC's package, and its changes to them for a user namespace.
 const COMMON: &str = "/usr/share/lxc/config/common.conf";
 const USERNS: &str = "/usr/share/lxc/config/userns.conf";
+const KEEP: &str = "lxc.cap.keep";
 
 /// A container to create: its name, its configuration and the content of its
 /// root file system.
@@ -232,6 +233,8 @@ impl Container {
             call.edits
                 .push(set("lxc.uts.name", OsStr::new(name.host_name())));
         }
+        let drops = config.iter().any(|(key, _)| key == "lxc.cap.drop");
+        let mut later = Vec::new();
         for (key, value) in &config {
             if key == "lxc.rootfs.path" {
                 let detail = format!("a container cannot be created with {key} here");
@@ -244,17 +247,19 @@ impl Container {
                 let detail = format!("{key:?} or its value has a NUL byte or newline in it");
                 return Err(call.error(ErrorKind::InvalidInput, detail));
             }
-            if key == "lxc.idmap" {
-                // Checked here and written later: with it, liblxc would create
-                // the container with the mapped ids, which is only needed for
-                // users other than root.
-                if !accepts(lxcpath, c"lxc.idmap", value) {
-                    let detail = format!("liblxc rejects lxc.idmap = {}", value.display());
-                    return Err(call.error(ErrorKind::ConfigRejected, detail));
-                }
-                if !ordinary {
-                    continue;
-                }
+            // With a map, liblxc would create the container with the mapped ids, which only other users than root
+            // need. It does not take capabilities to keep after those that the defaults drop.
+            let is_later =
+                key == "lxc.idmap" && !ordinary || key == KEEP && system_defaults && !drops;
+            if (is_later || key == "lxc.idmap")
+                && !CString::new(key.as_str()).is_ok_and(|key| accepts(lxcpath, &key, value))
+            {
+                let detail = format!("liblxc rejects {key} = {}", value.display());
+                return Err(call.error(ErrorKind::ConfigRejected, detail));
+            }
+            if is_later {
+                later.push((key.as_str(), value.as_os_str()));
+                continue;
             }
             call.edits.push(set(key, value));
         }
@@ -289,8 +294,11 @@ impl Container {
         let created = conduct(&call, fill);
         let result = created.and_then(|outcome| match outcome {
             Outcome::Done(Configured(mut text)) => {
-                for (_, value) in ids().filter(|_| !ordinary) {
-                    text.extend([b"lxc.idmap = ", value.as_bytes(), b"\n"].concat());
+                if later.iter().any(|(key, _)| *key == KEEP) {
+                    text.extend(b"lxc.cap.drop =\n");
+                }
+                for (key, value) in later {
+                    text.extend([key.as_bytes(), b" = ", value.as_bytes(), b"\n"].concat());
                 }
                 // Without liblxc's comments about the template, and on disk.
                 replace_with(&dir.join("config"), &text)

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use btrfs_ops::DeleteOptions;
@@ -19,20 +19,22 @@ use crate::rootfs::Rootfs;
 use crate::state::Outcome;
 use crate::storage::{self, Storage};
 use crate::wire::{Edit, Verb};
-use crate::{dependents, layout, tree};
+use crate::{dependents, layout, mount_table, tree};
 
 impl Container {
     /// Deletes the container: its directory, configuration and root file
     /// system, including subvolumes in it. This cannot be undone.
     ///
-    /// The configuration goes last, so that the call can be repeated after an interruption. A root file system that
-    /// is gone already is no error. One outside of the container's directory is kept if it is another container's or
+    /// The configuration goes last, so that the call can be repeated after an interruption. If it has includes or hooks
+    /// in the container's directory, the last remains may need [`partial::discard`](crate::partial::discard) instead.
+    ///
+    /// A root file system that is gone already is no error. One outside of the container's directory is kept if it is another container's or
     /// this machine's, or with `lxc.rootfs.managed = 0`.
     ///
     /// # Errors
     ///
     /// [`ErrorKind::AlreadyRunning`] if it is not stopped,
-    /// [`ErrorKind::HasSnapshots`], [`ErrorKind::Refused`]; [`ErrorKind::Io`], also if the subvolume is mounted somewhere.
+    /// [`ErrorKind::HasSnapshots`], [`ErrorKind::Refused`]; [`ErrorKind::Io`], also if it is mounted somewhere or has a mount in it.
     ///
     /// # Privileges
     ///
@@ -149,7 +151,21 @@ impl Container {
             return Err(job.error(ErrorKind::Unsupported, detail));
         }
         self.run_hooks(job, None)?;
-        remove(job, &self.dir(), storage.filter(|_| managed).as_ref())
+        remove_rootfs(job, &self.dir(), storage.filter(|_| managed).as_ref())?;
+        job.begin_change()?;
+        // A full file system may have no room for the marker, and must not prevent the deletion.
+        let _marker = (self.needs_files_beside_config())
+            .then(|| Claim::lock(self.lxcpath(), self.name(), true));
+        remove_dir(job, &self.dir())
+    }
+
+    /// Whether it could not be opened or destroyed with only its configuration left.
+    fn needs_files_beside_config(&self) -> bool {
+        let dir = canonical_prefix(&self.dir());
+        ConfigFile::read(self.config_file()).is_ok_and(|config| {
+            let mut named = (config.list("lxc.include")).chain(config.list("lxc.hook.destroy"));
+            named.any(|path| canonical_prefix(Path::new(path)).starts_with(&dir))
+        })
     }
 }
 
@@ -231,11 +247,20 @@ fn by_liblxc(
 
 /// Deletes a root file system, and then the directory of its container.
 fn remove(job: &Job, dir: &Path, storage: Option<&Storage>) -> Result<()> {
-    let real = canonical_prefix(dir);
-    if let Some(storage) = storage.filter(|storage| belongs_to(storage.files(), &real)) {
-        remove_storage(job, storage)?;
-    }
+    remove_rootfs(job, dir, storage)?;
     job.begin_change()?;
+    remove_dir(job, dir)
+}
+
+fn remove_rootfs(job: &Job, dir: &Path, storage: Option<&Storage>) -> Result<()> {
+    let real = canonical_prefix(dir);
+    let storage = storage.filter(|storage| belongs_to(storage.files(), dir));
+    refuse_mounts(&real, storage).map_err(job.failed("it cannot be deleted"))?;
+    storage.map_or(Ok(()), |storage| remove_storage(job, storage))
+}
+
+fn remove_dir(job: &Job, dir: &Path) -> Result<()> {
+    let real = canonical_prefix(dir);
     let rest = || -> io::Result<()> {
         dependents::update(dir, |clones| {
             clones.retain(|clone| !canonical_prefix(clone).starts_with(&real))
@@ -254,10 +279,52 @@ fn remove(job: &Job, dir: &Path, storage: Option<&Storage>) -> Result<()> {
 
 /// A configuration that was copied by hand may name the files of another container, or of this machine.
 fn belongs_to(files: &Path, dir: &Path) -> bool {
-    let files = canonical_prefix(files);
-    let mut above = files.ancestors().skip(1).take(2);
-    let is_container = |other: &Path| other.join("config").is_file();
-    files.starts_with(dir) && files != dir || !dir.starts_with(&files) && !above.any(is_container)
+    let (lxcpath, files, dir) = (
+        dir.parent().unwrap_or(dir),
+        canonical_prefix(files),
+        canonical_prefix(dir),
+    );
+    if dir.starts_with(&files) || files.starts_with(&dir) {
+        return !dir.starts_with(&files);
+    }
+    let rootfs_of =
+        |other: &Path| Rootfs::of_items(&layout::config(other).ok()?.expanded(Path::new("/")));
+    let overlaps = |layer: &Path| {
+        let layer = canonical_prefix(layer);
+        layer.starts_with(&files) || files.starts_with(&layer) && layer.parent().is_some()
+    };
+    let is_used_by = |name: &String| {
+        let other = canonical_prefix(&lxcpath.join(name));
+        other != dir && rootfs_of(&other).is_some_and(|it| it.layers().into_iter().any(overlaps))
+    };
+    !files
+        .ancestors()
+        .skip(1)
+        .any(|above| rootfs_of(above).is_some())
+        && layout::containers(lxcpath).is_ok_and(|names| !names.iter().any(is_used_by))
+}
+
+/// A deletion would stop halfway at a mount point, and would empty a directory that is mounted elsewhere.
+fn refuse_mounts(dir: &Path, storage: Option<&Storage>) -> io::Result<()> {
+    let files = storage.map(|storage| canonical_prefix(storage.files()));
+    let is_inside =
+        |point: &PathBuf| point.starts_with(dir) || files.iter().any(|it| point.starts_with(it));
+    let mut mounted = mount_table::mount_points()?.into_iter().find(is_inside);
+    // The deletion of a subvolume makes this check itself.
+    if let (None, Some(Storage::Directory(path))) = (&mounted, storage)
+        && let Ok(root) = fs::File::open(path)
+    {
+        mounted = btrfs_ops::mounts_below(root)?
+            .pop()
+            .map(|it| it.mount_point);
+    }
+    match mounted {
+        Some(point) => Err(io::Error::new(
+            io::ErrorKind::ResourceBusy,
+            format!("unmount {} first", point.display()),
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Takes the files from their place in one step, so that no container starts with half of them.

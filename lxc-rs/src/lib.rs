@@ -143,6 +143,7 @@ mod loaded;
 mod log;
 mod modernize;
 mod monitors;
+mod mount_table;
 mod network;
 mod os;
 pub mod partial;

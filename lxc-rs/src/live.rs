@@ -261,6 +261,15 @@ impl Container {
             );
             self.error(CALL, ErrorKind::InvalidInput, detail)
         })?;
+        // liblxc would unmount them on the host, and leave the container without them.
+        let below = mount.mount_below();
+        if let Some(below) = below.map_err(|e| Error::io(CALL, "the mounts cannot be listed", e))? {
+            let detail = format!(
+                "a recursive bind mount cannot include {}: bind each mount by itself",
+                below.display()
+            );
+            return Err(self.error(CALL, ErrorKind::Unsupported, detail));
+        }
         let verb = Verb::Mount {
             attributes,
             mount: wire::Mount {
@@ -544,8 +553,22 @@ impl Mount {
         if rest == 0 { Ok(attributes) } else { Err(rest) }
     }
 
-    /// Adds flags of mount(2). A bind mount takes `MS_REC`, and since Linux 5.12 `MS_RDONLY`, `MS_NOSUID`, `MS_NODEV`,
-    /// `MS_NOEXEC`, `MS_NOATIME`, `MS_NODIRATIME` and `MS_NOSYMFOLLOW`, which also apply to the mounts below it.
+    /// A mount below the source of a recursive bind mount.
+    fn mount_below(&self) -> std::io::Result<Option<PathBuf>> {
+        const RECURSIVE: u64 = libc::MS_BIND | libc::MS_REC;
+        let source = self
+            .source
+            .as_ref()
+            .filter(|_| self.flags & RECURSIVE == RECURSIVE);
+        let Some(source) = source.and_then(|source| source.canonicalize().ok()) else {
+            return Ok(None);
+        };
+        let mut points = crate::mount_table::mount_points()?.into_iter();
+        Ok(points.find(|point| point.starts_with(&source) && *point != source))
+    }
+
+    /// Adds flags of mount(2). Since Linux 5.12, a bind mount takes `MS_RDONLY`, `MS_NOSUID`, `MS_NODEV`, `MS_NOEXEC`,
+    /// `MS_NOATIME`, `MS_NODIRATIME` and `MS_NOSYMFOLLOW`. With `MS_REC`, it is refused if there are mounts below its source.
     pub fn flags(mut self, flags: u64) -> Self {
         self.flags |= flags;
         self

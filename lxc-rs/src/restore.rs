@@ -7,7 +7,8 @@ use std::time::Duration;
 use btrfs_ops::{Listed, Quotas, Subvolume};
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 
-use crate::clone::{CloneOptions, named_files};
+use crate::clone::CloneOptions;
+use crate::clone::named_files::{self, Adoption};
 use crate::container::Container;
 use crate::destroy::refuse_clones;
 use crate::error::{ErrorKind, Result};
@@ -55,7 +56,7 @@ impl Container {
     ///
     /// The new root file system is complete before the old one is changed, and
     /// the two are exchanged in one step. Then the configuration is replaced by
-    /// that of the snapshot, and the old root file system is deleted. Hardware
+    /// that of the snapshot, with the includes and the fstab in the container's directory, and the old root file system is deleted. Hardware
     /// address and host name are those of the snapshot. (liblxc's own restore
     /// destroys the original first, so that a crash in between loses it, and
     /// generates new addresses and names.) Clone hooks are not run. Each subvolume keeps the quota limits and the
@@ -114,14 +115,18 @@ impl Container {
             if is_subvolume {
                 carry_quotas(target.files(), &aside)?;
             }
-            let mut config = named_files::adopt(&saved, &snapshot.dir, &self.dir(), true)?;
+            files::flush(&aside)
+        };
+        let configure = || -> io::Result<_> {
+            let homes = [snapshot.dir.clone()];
+            let mut config = named_files::adopt(&saved, &homes, &self.dir(), Adoption::Restore)?;
             config.set("lxc.rootfs.path", rootfs.to_value());
             copied::settle_rootfs(&mut config, rootfs);
-            files::flush(&aside)?;
+            files::flush(&self.dir())?;
             Ok(config)
         };
         let prepared = prepare().map_err(job.failed("the snapshot cannot be copied"));
-        let exchanged = prepared.and_then(|config| {
+        let exchanged = prepared.and_then(|()| {
             job.begin_change()?;
             renameat2(
                 AT_FDCWD,
@@ -134,6 +139,7 @@ impl Container {
             .map_err(job.failed(&format!("{} cannot be exchanged", target.files().display())))?;
             // The configuration must not reach the disk before the exchange.
             files::flush(&aside).map_err(job.failed("the exchange cannot be flushed"))?;
+            let config = configure().map_err(job.failed("the configuration cannot be restored"))?;
             config.write(self.config_file())
         });
         let removed = storage::remove(&aside)
@@ -227,10 +233,8 @@ fn refuse_nested(
         .rootfs
         .as_ref()
         .map_or(&snapshot.dir, |rootfs| &rootfs.path);
-    let paths = |root| -> Result<Vec<PathBuf>> {
-        let nested = rootfs::nested(root).map_err(job.failed("its subvolumes cannot be listed"))?;
-        Ok(nested.into_iter().map(|listed| listed.path).collect())
-    };
+    let paths =
+        |root| rootfs::nested_paths(root).map_err(job.failed("its subvolumes cannot be listed"));
     let kept = paths(saved)?;
     let is_lost = |path: &PathBuf| !kept.contains(path) && matters(&saved.join(path));
     match paths(current)?.into_iter().find(is_lost) {

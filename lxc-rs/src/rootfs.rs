@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use btrfs_ops::{Listed, Scope, Subvolume};
+use confined_fs::{Dir, Flow, Step};
 
 use crate::config_file::ConfigFile;
 use crate::include::Expanded;
@@ -151,6 +152,29 @@ pub(crate) fn nested(path: &Path) -> io::Result<Vec<Listed>> {
         true => Ok(btrfs_ops::list(Subvolume::open(path)?, Scope::Below)?.subvolumes),
         false => Ok(Vec::new()),
     }
+}
+
+/// The paths of the subvolumes below any directory. Below one that is no subvolume, it has to search for them.
+pub(crate) fn nested_paths(path: &Path) -> io::Result<Vec<PathBuf>> {
+    if is_subvolume(path) {
+        return Ok(nested(path)?
+            .into_iter()
+            .map(|listed| listed.path)
+            .collect());
+    }
+    let mut paths = Vec::new();
+    if let Some(dir) = Dir::open(path)
+        .ok()
+        .filter(|dir| btrfs_ops::filesystem_info(dir).is_ok())
+    {
+        dir.walk_nodes(|entry| {
+            if entry.step == Step::Enter && has_root_inode(entry.inode.metadata()) {
+                paths.push(entry.path.to_owned());
+            }
+            io::Result::Ok(Flow::Continue)
+        })?;
+    }
+    Ok(paths)
 }
 
 #[cfg(test)]

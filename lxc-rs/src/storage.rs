@@ -9,6 +9,7 @@ use btrfs_ops::{Access, Listed, Subvolume};
 use confined_fs::{Attributes, Destination, Dir, Entry};
 
 use crate::job::Job;
+use crate::path::canonical_prefix;
 use crate::rootfs::{self, Rootfs};
 use crate::tree;
 
@@ -24,9 +25,12 @@ impl Storage {
     /// `None` for what is left to liblxc: other drivers, and the files of an unprivileged user, which belong to the ids
     /// of the container.
     pub(crate) fn of(rootfs: &Rootfs) -> Option<Self> {
-        let path = rootfs.path.clone();
+        let path = match rootfs.path.is_symlink() {
+            true => canonical_prefix(&rootfs.path),
+            false => rootfs.path.clone(),
+        };
         match (rootfs.driver.as_deref(), &rootfs.layers()[..]) {
-            _ if tree::ordinary_user() || !path.is_absolute() => None,
+            _ if tree::ordinary_user() || !rootfs.path.is_absolute() => None,
             (Some("btrfs"), _) => Some(Self::Subvolume(path)),
             (Some("dir"), _) => Some(Self::Directory(path)),
             // Without a driver, it may be an image or a device.

@@ -26,11 +26,11 @@ pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<Vec<Owner>> {
     deferred.with_all_names(&to)
 }
 
-/// Fails if the copy lacks anything.
+/// Fails if the copy lacks anything except hints for Btrfs.
 pub(crate) fn copy_with(from: &Dir, to: &Dir, destination: &mut dyn Destination) -> io::Result<()> {
     let mut copied = confined_fs::copy(from, to, destination)?;
     copied.locks.apply(to, &mut copied.lost);
-    match copied.lost.first() {
+    match copied.lost.iter().find(|loss| !loss.is_storage_hint) {
         Some(loss) => Err(io::Error::other(format!("cannot copy {loss}"))),
         None => Ok(()),
     }

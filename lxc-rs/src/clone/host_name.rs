@@ -4,14 +4,30 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use btrfs_ops::{Quotas, Subvolume};
 use confined_fs::{Attributes, Dir, Inode};
 
 use crate::storage::Storage;
 
 const FILE: &str = "etc/hostname";
 
-/// Replaces the file, or a link in its place. Nothing is written if there is neither, or if `/etc` is a link.
+/// Writes it even if a snapshot has inherited a quota that is used up.
 pub(super) fn write(storage: &Storage, name: &str) -> io::Result<()> {
+    match (replace(storage, name), storage) {
+        (Err(error), Storage::Subvolume(path)) if error.kind() == io::ErrorKind::QuotaExceeded => {
+            let root = Subvolume::open(path)?;
+            let quota = Quotas::read(&root)?.of(root.id()?);
+            quota.lift(&root)?;
+            let written = replace(storage, name);
+            Quotas::read(&root)?.apply(&root, root.id()?, &quota)?;
+            written
+        }
+        (written, _) => written,
+    }
+}
+
+/// Replaces the file, or a link in its place. Nothing is written if there is neither, or if `/etc` is a link.
+fn replace(storage: &Storage, name: &str) -> io::Result<()> {
     let root = Dir::open(storage.files())?;
     let mut old = find(&root, FILE)?;
     if let (None, Storage::Overlay { lower, .. }) = (&old, storage) {

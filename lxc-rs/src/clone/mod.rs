@@ -23,7 +23,10 @@ use crate::state::Outcome;
 use crate::storage::Storage;
 use crate::{copied, dependents, files};
 
+use named_files::Adoption;
 pub use options::CloneOptions;
+
+const MANAGED: &str = "lxc.rootfs.managed";
 
 /// What a copy is for.
 pub(crate) enum Purpose {
@@ -35,7 +38,8 @@ pub(crate) enum Purpose {
 
 impl Container {
     /// Makes a copy of this container, with the subvolumes in its root file system and the files in its directory that
-    /// its configuration names. The clone's `lxc.hook.clone` is run. It is on disk when this returns.
+    /// its configuration names. A mount point there, or a link that leads elsewhere, stays shared, like any path outside.
+    /// The clone's `lxc.hook.clone` is run. It is on disk when this returns.
     ///
     /// Until it is complete, the clone is marked as [`partial`](crate::partial). After an error or the deadline it is
     /// removed again, and the same call also replaces what a killed caller has left.
@@ -155,13 +159,17 @@ impl Container {
             );
             home.set_owner(original.owner())?;
             home.set_mode(original.metadata().mode() & 0o7777)?;
-            let homes = match purpose {
-                Purpose::Clone { homes } => homes.clone(),
-                Purpose::Snapshot { .. } => vec![self.dir()],
+            config = match purpose {
+                Purpose::Clone { homes } => {
+                    named_files::adopt(&config, homes, &dir, Adoption::Clone)?
+                }
+                Purpose::Snapshot { .. } => {
+                    named_files::adopt(&config, &[self.dir()], &dir, Adoption::Snapshot)?
+                }
             };
-            let with_dirs = matches!(purpose, Purpose::Clone { .. });
-            for home in homes {
-                config = named_files::adopt(&config, &home, &dir, with_dirs)?;
+            let is_unmanaged = config.effective(MANAGED).is_some_and(|it| it == "0");
+            if is_unmanaged && matches!(purpose, Purpose::Clone { .. }) {
+                config.settle(MANAGED, "1".as_ref());
             }
             let rootfs = plan.target.to_rootfs();
             config.set("lxc.rootfs.path", rootfs.to_value());

@@ -124,7 +124,7 @@ pub(crate) fn into_container(
     if enter(&inside).is_err() {
         return by_liblxc(container, &wanted);
     }
-    let is_there = path(&wanted.target).exists();
+    let is_there = path(&wanted.target).symlink_metadata().is_ok();
     enter(&own)?;
     if !is_there {
         return by_liblxc(container, &wanted);

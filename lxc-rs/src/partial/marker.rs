@@ -80,7 +80,7 @@ pub(crate) fn refuse(call: &'static str, lxcpath: &LxcPath, name: &ContainerName
         Ok(None) => return Ok(()),
         Ok(Some(Partial::Ongoing)) => "it is being created at this moment (file partial is locked)",
         Ok(Some(Partial::Leftover)) => {
-            "its creation was interrupted (the file partial exists and is not locked): discard it and create it again"
+            "its deletion or creation was interrupted (the file partial exists and is not locked): discard it"
         }
         Err(_) => "its creation has not ended (file partial is there)",
     };

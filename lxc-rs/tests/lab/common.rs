@@ -228,6 +228,10 @@ pub(crate) fn minimal(rootfs: &Path) -> std::io::Result<()> {
     )
 }
 
+pub(crate) fn done<T>(outcome: lxc_rs::Result<lxc_rs::Outcome<T>>) -> T {
+    outcome.unwrap().done().unwrap()
+}
+
 pub(crate) fn name(name: &str) -> ContainerName {
     ContainerName::new(name).unwrap()
 }

@@ -2,14 +2,10 @@
 
 use std::fs;
 
-use lxc_rs::{CloneOptions, Container, CreateSpec, LxcPath, Mount, Outcome};
+use lxc_rs::{CloneOptions, Container, CreateSpec, ErrorKind, LxcPath, Mount};
 use nix::mount::{MsFlags, mount};
 
 use crate::common::*;
-
-fn done<T>(outcome: lxc_rs::Result<Outcome<T>>) -> T {
-    outcome.unwrap().done().unwrap()
-}
 
 fn started(store: &LxcPath, spec: CreateSpec<'static>) -> Container {
     let container = done(Container::create(store, spec, LONG));
@@ -58,6 +54,24 @@ fn inner_a_bind_mount_has_its_flags_and_keeps_what_it_covers() {
     assert!(!succeeds(&m1, "echo container >/etc/covered"));
     done(m1.unmount("/etc/covered", 0, LONG));
     assert_eq!(sh(&m1, "cat /etc/covered"), "own");
+
+    sh(&m1, "busybox ln -s /nowhere /etc/dangling");
+    let onto_link = Mount::bind(data.join("file"), "/etc/dangling");
+    m1.mount(&onto_link, LONG).unwrap_err();
+    assert_eq!(sh(&m1, "busybox readlink /etc/dangling"), "/nowhere");
+
+    let (below, recursive) = (
+        data.join("be low"),
+        Mount::bind(&data, "/mnt/all").flags(libc::MS_REC),
+    );
+    fs::create_dir(&below).unwrap();
+    mount(Some("none"), &below, Some("tmpfs"), MsFlags::empty(), none).unwrap();
+    assert_eq!(
+        m1.mount(&recursive, LONG).unwrap_err().kind(),
+        ErrorKind::Unsupported
+    );
+    nix::mount::umount(&below).unwrap();
+    done(m1.mount(&recursive, LONG));
     stop(&m1);
     propagate(MsFlags::MS_PRIVATE);
 }
@@ -101,7 +115,9 @@ fn inner_a_new_container_is_confined_unless_asked_otherwise() {
 fn inner_a_copy_by_liblxc_keeps_acls_and_writes_nothing_through_a_link() {
     let store = store("looped");
     oracle("modprobe", &["loop"]);
-    let original = create(&store, "m1");
+    // liblxc insists on a snapshot of a subvolume, which the driver loop cannot make.
+    let plain = CloneOptions::new().backing("dir", None);
+    let original = done(create(&store, "m0").clone_to(name("m1"), &plain, LONG));
     let (root, outside) = (
         original.dir().join("rootfs"),
         store.as_path().join("marker"),

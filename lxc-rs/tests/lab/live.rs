@@ -34,10 +34,6 @@ fn configured(store: &LxcPath, called: &str, items: &[(&str, &str)]) -> Containe
         .unwrap()
 }
 
-fn done<T>(outcome: lxc_rs::Result<Outcome<T>>) -> T {
-    outcome.unwrap().done().unwrap()
-}
-
 fn kind<T: std::fmt::Debug>(result: lxc_rs::Result<T>) -> ErrorKind {
     result.unwrap_err().kind()
 }

@@ -10,6 +10,7 @@ mod deadlines;
 mod deep;
 mod effects;
 mod events;
+mod layouts;
 mod live;
 mod oracles;
 mod sequences;

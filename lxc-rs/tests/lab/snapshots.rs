@@ -445,10 +445,6 @@ fn of_driver_dir(store: &LxcPath, called: &str) -> Container {
     Container::open(store, called).unwrap()
 }
 
-fn done<T>(outcome: lxc_rs::Result<lxc_rs::Outcome<T>>) -> T {
-    outcome.unwrap().done().unwrap()
-}
-
 #[test]
 #[ignore = "runs inside a node"]
 fn inner_restore_with_the_dir_driver_needs_allow_copy() {

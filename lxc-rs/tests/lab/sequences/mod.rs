@@ -46,7 +46,8 @@ fn inner_random_sequences_pass() {
         play(&[&[first], &rest[..]].concat());
         Ok(())
     });
-    played.unwrap_or_else(|failure| panic!("{failure}"));
+    // Only the end of the output is shown, so the message is one line.
+    played.unwrap_or_else(|failure| panic!("{failure:?}"));
 }
 
 /// Each of these has failed once.

@@ -301,7 +301,9 @@ impl World {
                     if cut != Cut::Never
                         && matches!(
                             error.kind(),
-                            ErrorKind::AlreadyDefined | ErrorKind::NotDefined
+                            ErrorKind::AlreadyDefined
+                                | ErrorKind::NotDefined
+                                | ErrorKind::PartialCreate
                         ) =>
                 {
                     partial::discard(&self.store, &common::name(&name), LONG)

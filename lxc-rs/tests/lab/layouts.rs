@@ -1,0 +1,275 @@
+//! Containers whose files are not all in a subvolume `rootfs` of their directory.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::Path;
+
+use btrfs_ops::{Bytes, Quotas, Subvolume};
+use lxc_rs::{
+    CloneOptions, Container, CreateSpec, ErrorKind, LxcPath, Outcome, RestoreOptions,
+    SnapshotOptions,
+};
+use nix::mount::umount;
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+
+use crate::common::*;
+
+#[test]
+fn containers_with_other_layouts_are_copied_and_destroyed_on_a_node() {
+    let tests = [
+        "layouts::inner_a_copy_has_its_own_data_wherever_that_is_named",
+        "layouts::inner_a_restore_brings_back_includes_and_keeps_data",
+        "layouts::inner_destroy_deletes_only_what_is_its_own_and_unused",
+        "layouts::inner_a_restore_knows_subvolumes_in_a_directory_and_behind_a_link",
+        "layouts::inner_a_copy_needs_neither_btrfs_nor_free_quota",
+        "layouts::inner_a_destroy_marks_the_container_before_its_includes_go",
+        "layouts::inner_kept_capabilities_replace_the_dropped_ones_of_the_defaults",
+    ];
+    in_node(&tests, &[]);
+}
+
+fn write(file: &Path, text: &str) {
+    fs::create_dir_all(file.parent().unwrap()).unwrap();
+    fs::write(file, text).unwrap();
+}
+
+fn read(file: &Path) -> String {
+    fs::read_to_string(file).unwrap()
+}
+
+/// Adds lines to the configuration, with `@` for the container's directory.
+fn configured(container: &Container, lines: &str) -> Container {
+    let lines = lines.replace('@', container.dir().to_str().unwrap());
+    let file = container.config_file();
+    write(&file, &(read(&file) + &lines));
+    Container::open(container.lxcpath(), container.name().as_str()).unwrap()
+}
+
+/// A container whose configuration was written by hand.
+fn naming(store: &LxcPath, called: &str, driver: &str, rootfs: &Path) -> Container {
+    let config = format!("lxc.rootfs.path = {driver}:{}\n", rootfs.display());
+    write(&store.as_path().join(called).join("config"), &config);
+    Container::open(store, called).unwrap()
+}
+
+fn bind_entry(source: &Path, target: &str) -> String {
+    format!("{} {target} none bind,create=dir 0 0\n", source.display())
+}
+
+fn kind<T: std::fmt::Debug>(refused: lxc_rs::Result<Outcome<T>>) -> ErrorKind {
+    refused.unwrap_err().kind()
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_a_copy_has_its_own_data_wherever_that_is_named() {
+    let original = create(&store("named"), "m1");
+    let dir = original.dir();
+    for file in ["data/app.conf", "data/f", "my data/f", "more/f", "logs/f"] {
+        write(&dir.join(file), "original");
+    }
+    fs::set_permissions(dir.join("data"), fs::Permissions::from_mode(0o750)).unwrap();
+    let included = format!("lxc.mount.entry = {}", bind_entry(&dir.join("more"), "c"));
+    write(&dir.join("conf.d/more.conf"), &included);
+    let original = configured(
+        &original,
+        "lxc.mount.entry = @/data/app.conf app.conf none bind,create=file 0 0
+lxc.mount.entry = @/data a none bind,create=dir 0 0
+lxc.mount.entry = @/my\\040data b none bind,create=dir 0 0
+lxc.mount.entry = @/config config none bind,ro,create=file 0 0
+lxc.include = @/conf.d/
+lxc.console.logfile = @/logs/console
+lxc.rootfs.managed = 0
+",
+    );
+    let (options, snapshot) = (
+        CloneOptions::new(),
+        done(original.snapshot(&SnapshotOptions::new(), LONG)),
+    );
+    for copy in [
+        done(original.clone_to(name("m2"), &options, LONG)),
+        done(original.restore_snapshot_as(&snapshot.name, name("m3"), &options, LONG)),
+    ] {
+        start(&copy);
+        let script = "cat /app.conf /[abc]/f; for f in /app.conf /[abc]/f; do echo copy >$f; done";
+        assert_eq!(sh(&copy, script), "original".repeat(4));
+        stop(&copy);
+        let mode = fs::metadata(copy.dir().join("data")).unwrap().permissions();
+        assert_eq!(mode.mode() & 0o777, 0o750);
+        for file in ["data/app.conf", "data/f", "my data/f", "more/f"] {
+            assert_eq!(read(&dir.join(file)), "original", "{file}");
+        }
+        done(copy.destroy(LONG));
+    }
+
+    symlink(dir.join("data"), dir.join("current")).unwrap();
+    let linked = configured(&original, "lxc.mount.entry = @/current d none bind 0 0\n");
+    let refused = linked.clone_to(name("m4"), &options, LONG).unwrap_err();
+    assert!(
+        refused.to_string().contains("current is a link"),
+        "{refused}"
+    );
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_a_restore_brings_back_includes_and_keeps_data() {
+    let container = create(&store("included"), "m1");
+    let dir = container.dir();
+    let fstab = bind_entry(&dir.join("data"), "a");
+    let files = [
+        ("own.conf", "lxc.start.delay = 1\n"),
+        ("conf.d/one.conf", "lxc.start.order = 1\n"),
+        ("fstab", &fstab),
+    ];
+    for (file, text) in files.into_iter().chain([("data/f", "old"), ("db", "old")]) {
+        write(&dir.join(file), text);
+    }
+    let lines = "lxc.include = @/own.conf\nlxc.include = @/conf.d\nlxc.mount.fstab = @/fstab
+lxc.mount.entry = @/db db none bind,create=file 0 0\n";
+    let container = configured(&container, lines);
+    let snapshot = done(container.snapshot(&SnapshotOptions::new(), LONG));
+    for file in [
+        "own.conf",
+        "conf.d/one.conf",
+        "conf.d/two.conf",
+        "fstab",
+        "data/f",
+        "db",
+    ] {
+        write(&dir.join(file), "# new\n");
+    }
+    done(container.restore_snapshot(&snapshot.name, &RestoreOptions::new(), LONG));
+    for (file, text) in files
+        .into_iter()
+        .chain([("data/f", "# new\n"), ("db", "# new\n")])
+    {
+        assert_eq!(read(&dir.join(file)), text);
+    }
+    assert!(!dir.join("conf.d/two.conf").exists());
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_destroy_deletes_only_what_is_its_own_and_unused() {
+    let store = store("shared");
+    let volumes = store.as_path().join(".volumes");
+    let (rootfs, elsewhere) = (volumes.join("root"), volumes.join("elsewhere"));
+    let file = rootfs.join("srv/jail/f");
+    write(&file, "kept");
+    write(&volumes.join("config"), "of another program");
+    let last = naming(&store, "m1", "dir", &rootfs);
+    for path in [rootfs.clone(), rootfs.join("srv/jail")] {
+        done(naming(&store, "m2", "dir", &path).destroy(LONG));
+        assert_eq!(read(&file), "kept");
+    }
+
+    let inside = last.dir().join("data");
+    for dir in [&elsewhere, &inside] {
+        fs::create_dir(dir).unwrap();
+    }
+    for (source, target) in [(&rootfs, &elsewhere), (&elsewhere, &inside)] {
+        bind_mount(source, target);
+        let refused = Container::open(&store, "m1").unwrap().destroy(LONG);
+        assert!(!refused.unwrap_err().may_have_taken_effect());
+        assert_eq!(read(&file), "kept");
+        umount(target).unwrap();
+    }
+    done(last.destroy(LONG));
+    assert!(!rootfs.exists());
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_a_restore_knows_subvolumes_in_a_directory_and_behind_a_link() {
+    let store = store("inside");
+    let rootfs = store.as_path().join("m1/rootfs");
+    write(&rootfs.join("data/f"), "old");
+    let container = naming(&store, "m1", "dir", &rootfs);
+    let copying = SnapshotOptions::new().allow_copy();
+    let snapshot = done(container.snapshot(&copying, LONG)).name;
+    Subvolume::create_path(rootfs.join("data/volume")).unwrap();
+    let options = RestoreOptions::new().allow_copy();
+    let refused = container.restore_snapshot(&snapshot, &options, LONG);
+    assert_eq!(kind(refused), ErrorKind::NestedSubvolumes);
+    done(container.restore_snapshot(&snapshot, &options.lose_nested_subvolumes(), LONG));
+
+    let (container, real) = (create(&store, "m2"), store.as_path().join(".real"));
+    let link = container.dir().join("rootfs");
+    fs::rename(&link, &real).unwrap();
+    symlink(&real, &link).unwrap();
+    let snapshot = done(container.snapshot(&SnapshotOptions::new(), LONG)).name;
+    write(&real.join("new"), "");
+    done(container.restore_snapshot(&snapshot, &RestoreOptions::new(), LONG));
+    assert!(link.is_symlink() && !real.join("new").exists());
+    done(container.destroy_with_snapshots(LONG));
+    assert!(!real.exists());
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_a_copy_needs_neither_btrfs_nor_free_quota() {
+    let original = create(&store("full"), "m1");
+    let path = original.dir().join("rootfs");
+    write(&path.join("etc/hostname"), "m1");
+    oracle("chattr", &["+C", path.join("tmp").to_str().unwrap()]);
+    oracle("chattr", &["+c", path.join("root").to_str().unwrap()]);
+    let memory = tempfile::tempdir_in("/run").unwrap();
+    let elsewhere = LxcPath::new(memory.path()).unwrap();
+    let options = CloneOptions::new().lxcpath(&elsewhere).copy();
+    let copy = done(original.clone_to(name("m2"), &options, LONG));
+    assert_eq!(read(&copy.dir().join("rootfs/etc/hostname")), "m2");
+
+    let (root, limit) = (Subvolume::open(&path).unwrap(), Some(Bytes(1 << 20)));
+    btrfs_ops::enable_quotas(&root, false).unwrap();
+    btrfs_ops::wait_quota_rescan(&root, LONG).unwrap();
+    btrfs_ops::limit_qgroup(&root, root.id().unwrap().into(), limit, None).unwrap();
+    let copy = done(original.clone_to(name("m3"), &CloneOptions::new(), LONG));
+    assert_eq!(read(&copy.dir().join("rootfs/etc/hostname")), "m3");
+    let id = Subvolume::open(copy.dir().join("rootfs")).unwrap().id();
+    assert_eq!(
+        Quotas::read(&root).unwrap().of(id.unwrap()).max_referenced,
+        limit
+    );
+    btrfs_ops::disable_quotas(&root).unwrap();
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_kept_capabilities_replace_the_dropped_ones_of_the_defaults() {
+    let spec = CreateSpec::new(name("m1")).config("lxc.cap.keep", "chown kill");
+    let container = done(Container::create(
+        &store("kept"),
+        spec.populate_send(minimal),
+        LONG,
+    ));
+    start(&container);
+    let status = format!("/proc/{}/status", container.init_pid().unwrap().unwrap());
+    let status = read(Path::new(&status));
+    stop(&container);
+    assert!(status.contains("CapBnd:\t0000000000000021") && status.contains("Seccomp:\t2"));
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_a_destroy_marks_the_container_before_its_includes_go() {
+    let store = store("stopped");
+    let mut container = create(&store, "m1");
+    let dir = container.dir();
+    fs::write(dir.join("own.conf"), "").unwrap();
+    container
+        .set_config_item("lxc.include", dir.join("own.conf"))
+        .unwrap();
+    container.save_config().unwrap();
+    let changes = Inotify::init(InitFlags::IN_NONBLOCK).unwrap();
+    let kinds = AddWatchFlags::IN_CREATE | AddWatchFlags::IN_DELETE;
+    changes.add_watch(&dir, kinds).unwrap();
+    done(container.destroy(LONG));
+
+    let events = changes.read_events().unwrap().into_iter();
+    let names = Vec::from_iter(events.filter_map(|event| event.name));
+    assert_eq!(
+        names,
+        ["rootfs", "partial", "own.conf", "config", "partial"]
+    );
+}
