@@ -310,6 +310,9 @@ impl Cluster {
                 self.start_resync(at, other, name, volume);
             }
             _ => {
+                if self.disk_state(at, name, volume) == DiskState::Diskless {
+                    return refuse(codes::ERR_NO_DISK, "");
+                }
                 let options = self
                     .towards(at, name, peer)
                     .and_then(|c| c.options.as_ref());
