@@ -3,6 +3,7 @@
 
 mod exchange;
 mod generations;
+mod reconnects;
 mod testimony;
 mod wire;
 mod withdrawal;
@@ -74,15 +75,28 @@ pub(crate) fn spawn_detached(helper: &Path, option: &str, object: &str) -> io::R
     Ok(())
 }
 
-/// Runs the exchange for `object` to its end. `open` returns the node for a resource name.
+/// Runs the exchange for `object` to its end, and again after each [reconnect](reconnects) for which
+/// DRBD calls no handler. `open` returns the node for a resource name.
 pub(crate) fn run_exchange(
     object: &str,
     open: impl Fn(&str) -> Option<Node>,
     ask: AskPeer<'_>,
 ) -> Result<()> {
+    while let Some(node) = exchange_once(object, &open, ask)?
+        && node.await_return_without_resync().is_some()
+    {}
+    Ok(())
+}
+
+/// Returns the node, unless another process has taken the exchange over.
+fn exchange_once(
+    object: &str,
+    open: impl Fn(&str) -> Option<Node>,
+    ask: AskPeer<'_>,
+) -> Result<Option<Node>> {
     let Some(mut exchange) = Exchange::about(object, |name| Some(open(name)?.generations()))?
     else {
-        return Ok(());
+        return Ok(None);
     };
     // The exchange itself needs no placement, which may be in another file.
     let resource = exchange.resource().to_owned();
@@ -131,7 +145,7 @@ pub(crate) fn run_exchange(
             node.forget_generations_before_resync();
         }
     }
-    Ok(())
+    Ok(exchange.has_finished.then(node).flatten())
 }
 
 /// Runs `work` unless another exchange is doing so. On a busy node all answers are late, and an
@@ -170,6 +184,7 @@ impl Node {
                 self.await_exchange(look.begun, is_open);
             }
         }
+        self.record_diskless_peers(drbd);
         let is_uncompared = is_standby && self.awaits_comparison(drbd);
         let has_marker = is_standby && !markers.is_empty() && self.awaits_end_of_resync(drbd);
         facts.replica_is_older = arrival().is_some_and(|it| it.is_older);
@@ -357,6 +372,7 @@ impl Node {
         self.forget_unconfirmed();
         confirmed_policy::forget(&self.resource.name);
         PidFile::of_exchange(&self.resource.name).remove();
+        PidFile::of_reconnect_watch(&self.resource.name).remove();
     }
 
     /// What this node confirms to `peer`.

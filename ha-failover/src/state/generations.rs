@@ -33,6 +33,8 @@ pub(crate) struct PeerGeneration {
     /// This node's generation when it lost a peer whose disk may have failed some time before. Nothing
     /// shows how far that disk got, so it counts as older if it is attached again.
     pub(crate) lost_at: u64,
+    /// The peer was seen without its disk at `lost_at`, and has not been UpToDate since.
+    pub(crate) is_disk_lost: bool,
     /// This node's generation when it was first promoted without the peer, until the peer is UpToDate again.
     pub(crate) alone_since: Option<u64>,
 }
@@ -40,8 +42,8 @@ pub(crate) struct PeerGeneration {
 impl PeerGeneration {
     /// Whether a replica that has arrived like this must be copied in full.
     pub(crate) fn exceeds(self, arrival: Arrival) -> bool {
-        self.had > arrival.generation
-            || (self.lost_at > arrival.generation && !arrival.has_stayed_attached)
+        let was_detached = self.is_disk_lost || !arrival.has_stayed_attached;
+        self.had > arrival.generation || (self.lost_at > arrival.generation && was_detached)
     }
 
     /// Whether a replica that has arrived like this has transactions that this node lacks, because this
@@ -49,7 +51,7 @@ impl PeerGeneration {
     pub(crate) fn is_passed_by(self, arrival: Arrival) -> bool {
         let in_flight = 1 + u64::from(arrival.has_stayed_attached);
         self.alone_since
-            .is_some_and(|since| self.had.max(since) + in_flight < arrival.generation)
+            .is_some_and(|since| since.saturating_add(in_flight) < arrival.generation)
     }
 }
 
@@ -139,7 +141,20 @@ impl Generations {
 
     /// Records that these peers have had at least `generation`.
     pub(crate) fn record_peers(&self, node_ids: &[u32], generation: u64) -> Result<()> {
-        self.update_peers(node_ids, |peer| peer.had = generation.max(peer.had))
+        self.update_peers(node_ids, |peer| {
+            if generation > peer.had {
+                peer.had = generation;
+                // The peer has caught up that far, even if no process has seen that.
+                peer.alone_since = peer.alone_since.map(|since| since.max(generation));
+            }
+        })
+    }
+
+    /// Records [`PeerGeneration::is_disk_lost`].
+    pub(crate) fn record_lost_disk(&self, node_id: u32, generation: u64) -> Result<()> {
+        self.update_peers(&[node_id], |peer| {
+            (peer.lost_at, peer.is_disk_lost) = (generation, true);
+        })
     }
 
     /// Records [`PeerGeneration::lost_at`].
@@ -154,11 +169,15 @@ impl Generations {
         })
     }
 
-    pub(crate) fn forget_alone_since(&self, node_id: u32) -> Result<()> {
-        match self.of_peer(node_id).alone_since {
-            Some(_) => self.update_peers(&[node_id], |peer| peer.alone_since = None),
-            None => Ok(()),
+    /// Forgets what holds only until the peer is UpToDate again.
+    pub(crate) fn record_caught_up(&self, node_id: u32) -> Result<()> {
+        let known = self.of_peer(node_id);
+        if known.alone_since.is_none() && !known.is_disk_lost {
+            return Ok(());
         }
+        self.update_peers(&[node_id], |peer| {
+            (peer.alone_since, peer.is_disk_lost) = (None, false);
+        })
     }
 
     fn update_peers(&self, node_ids: &[u32], change: impl Fn(&mut PeerGeneration)) -> Result<()> {
@@ -218,7 +237,7 @@ mod tests {
         let known = PeerGeneration {
             had: 4,
             lost_at: 9,
-            alone_since: None,
+            ..PeerGeneration::default()
         };
         let exceeds = |generation, has_stayed_attached| {
             known.exceeds(Arrival {

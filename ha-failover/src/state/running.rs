@@ -25,6 +25,11 @@ impl PidFile {
         Self::new(runtime::resolve(runtime_path!("exchanges")), resource)
     }
 
+    /// The file of the detached helper that waits for a reconnect.
+    pub(crate) fn of_reconnect_watch(resource: &str) -> Self {
+        Self::new(runtime::resolve(runtime_path!("reconnects")), resource)
+    }
+
     /// The file of the command that is promoting.
     pub(crate) fn of_promotion(resource: &str) -> Self {
         Self::new(runtime::resolve(runtime_path!("promoting")), resource)

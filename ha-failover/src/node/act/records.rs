@@ -10,6 +10,7 @@ use crate::node::Node;
 use crate::node::step::{Performed, error, failed};
 use crate::state::guards::GuardEvent;
 use crate::state::ledger::{Ledger, OwnerRecord};
+use crate::state::running::PidFile;
 
 impl Node {
     pub(in crate::node) fn record(&self, change: impl FnOnce(&mut Ledger)) -> Performed {
@@ -70,6 +71,7 @@ impl Node {
         // Other tools resync from now on, which this record would not notice.
         self.update_guards(GuardEvent::WritesDiscarded)?;
         self.forget_disks()?;
+        self.tidy(|| PidFile::of_reconnect_watch(&self.resource.name).remove())?;
         let at = self.wall();
         self.record(|ledger| {
             ledger.hand_back();

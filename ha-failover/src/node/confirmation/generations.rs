@@ -16,7 +16,7 @@ impl Node {
         }
     }
 
-    fn generation(&self) -> Option<u64> {
+    pub(super) fn generation(&self) -> Option<u64> {
         generation_on(&self.conf.facts.volumes.get(&self.resource.volume)?.disk)
     }
 
@@ -33,6 +33,40 @@ impl Node {
                 let _ = self.tidy(|| records.record_arrival(generation, false));
             }
         });
+    }
+
+    /// Before a standby attaches its disk beside the active node, has it copied in full: nothing shows
+    /// how far the disk got, or what has happened to it since.
+    pub(in crate::node) fn distrust_detached_disk(&self) {
+        let is_beside_active = self.observed().is_ok_and(|drbd| {
+            let mut peers = drbd.copies().map(|(_, peer)| peer);
+            drbd.role != Role::Primary
+                && drbd.all_disks(Disk::Diskless)
+                && drbd.primary_peer().is_some()
+                && peers.any(|peer| peer.connected() && peer.is_up_to_date())
+        });
+        if let Some(generation) = is_beside_active.then(|| self.generation()).flatten() {
+            let records = self.generations();
+            let _ = self.tidy(|| {
+                records.record_arrival(generation, false)?;
+                records.update_arrival(|arrival| arrival.is_older = true)
+            });
+        }
+    }
+
+    /// Records, once for each failure, that a connected peer has lost its disk. DRBD calls no handler here for that.
+    pub(super) fn record_diskless_peers(&self, drbd: &Drbd) {
+        let records = self.generations();
+        for (name, peer) in drbd.copies() {
+            if peer.connected() && peer.all_disks(Disk::Diskless) && drbd.all_disks(Disk::UpToDate)
+            {
+                let id = self.node_id(name);
+                let is_new = !records.of_peer(id).is_disk_lost;
+                if let Some(generation) = is_new.then(|| self.generation()).flatten() {
+                    let _ = self.tidy(|| records.record_lost_disk(id, generation));
+                }
+            }
+        }
     }
 
     /// Before the first connect of an attached replica, records the generations that the peers must

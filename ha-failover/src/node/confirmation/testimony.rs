@@ -94,11 +94,11 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// Returns whether this peer is UpToDate, and then forgets since when this node has served without it.
+    /// Returns whether this peer is UpToDate, and then records that.
     pub(super) fn note_caught_up(&self, connection: &Connection) -> bool {
         let has_caught_up = is_up_to_date(connection) && resync_is_over(connection);
         if let Some(records) = self.generations.filter(|_| has_caught_up) {
-            let _ = records.forget_alone_since(node_id(connection));
+            let _ = records.record_caught_up(node_id(connection));
         }
         has_caught_up
     }
