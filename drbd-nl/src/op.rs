@@ -193,7 +193,7 @@ pub enum Operation {
         /// The minor of the volume.
         minor: Minor,
     },
-    /// Compares a volume with the peer's, block by block, online. Needs `verify-alg`, and on 8.4 two UpToDate disks. Blocks that
+    /// Compares a volume with the peer's, block by block, online. Needs `verify-alg` and two UpToDate disks. Blocks that
     /// differ are marked out of sync, but not resynced.
     #[doc(alias = "drbdsetup verify")]
     Verify {

@@ -49,24 +49,24 @@ pub(super) fn outdate<T: Transport>(x: &mut Exchange<T>, minor: Minor) -> Result
     Ok(report)
 }
 
-/// DRBD 8.4 reports nothing to do if a disk is missing, and makes two Inconsistent disks UpToDate.
+/// DRBD reports success if a disk is missing, and 8.4 makes two Inconsistent disks UpToDate.
 pub(super) fn refuse_verify_without_data<T: Transport>(
     x: &mut Exchange<T>,
     of: &PeerDeviceRef,
 ) -> Result<()> {
-    if x.dialect() == Dialect::V84 {
-        let state = look(x, Depth::Full)?;
-        let resource = state.by_name(&of.resource).filter(|it| it.is_connected());
-        let device = resource.and_then(|resource| resource.device(of.volume));
-        let peer =
-            resource.and_then(|resource| resource.connections.first()?.peer_device(of.volume));
-        let idle = peer.filter(|peer| peer.replication == ReplicationState::Established);
-        let disks = device
-            .zip(idle)
-            .map(|(device, peer)| [device.disk_state, peer.peer_disk_state]);
-        if disks.is_some_and(|disks| disks != [DiskState::UpToDate; 2]) {
-            return Err(refusal(x, codes::SS_NO_UP_TO_DATE_DISK));
-        }
+    let state = look(x, Depth::Full)?;
+    let Some(resource) = state.by_name(&of.resource) else {
+        return Ok(());
+    };
+    let named = of.peer_node_id.filter(|_| x.dialect() == Dialect::V9);
+    let mut connections = resource.connections.iter();
+    let peer = connections.find(|it| named.is_none() || it.peer_node_id == named);
+    let peer = peer.and_then(|peer| peer.peer_device(of.volume));
+    let idle = peer.filter(|peer| peer.replication == ReplicationState::Established);
+    let disks = (resource.device(of.volume).zip(idle))
+        .map(|(device, peer)| [device.disk_state, peer.peer_disk_state]);
+    if disks.is_some_and(|disks| disks != [DiskState::UpToDate; 2]) {
+        return Err(refusal(x, codes::SS_NO_UP_TO_DATE_DISK));
     }
     Ok(())
 }

@@ -228,6 +228,13 @@ fn inner_random_sequences_pass() {
 fn inner_the_known_sequences_pass() {
     use Call::*;
     use Step::{Link, On};
+    let start = [LINK, On(0, Initialize)];
+    for rest in [
+        &[On(0, Secondary), On(1, Outdate)][..],
+        &[On(1, Detach), On(1, Detach), On(0, Verify), LINK],
+    ] {
+        play([12, 8], &[&start[..], rest].concat());
+    }
     play(
         [8, 8],
         &[

@@ -41,12 +41,14 @@ impl Cluster {
     }
 
     /// Gives the device of this node and its peers the size of their smallest disk, unless they have agreed on one.
+    /// DRBD 9 forgets the size of a peer that connects without its disk.
     pub(super) fn agree_on_size(&mut self, at: usize, name: &ResourceName, volume: VolumeNumber) {
-        let mut sizes = self
-            .peers(at, name)
-            .into_iter()
-            .map(|peer| self.size(peer, name, volume));
-        if sizes.any(|size| size != self.size(at, name, volume)) {
+        let peers = self.peers(at, name);
+        let differs = |peer: &usize| self.size(*peer, name, volume) != self.size(at, name, volume);
+        let is_diskless = |node: &usize| self.disk(*node, name, volume).is_none();
+        let forgets = self.nodes[at].voice.dialect == Dialect::V9
+            && peers.iter().chain([&at]).any(is_diskless);
+        if forgets || peers.iter().any(differs) {
             self.resize(at, name, volume, None);
         }
     }

@@ -301,9 +301,10 @@ impl Cluster {
                 Ok(())
             }
             cmd::ATTACH => self.attach_disk(at, message, &name, volume),
-            cmd::DETACH if state == DiskState::Diskless => {
-                Err(Verdict(codes::SS_NOTHING_TO_DO, vec![]))
-            }
+            cmd::DETACH if state == DiskState::Diskless => match dialect {
+                Dialect::V84 => Err(Verdict(codes::SS_NOTHING_TO_DO, vec![])),
+                Dialect::V9 => Ok(()),
+            },
             cmd::DETACH => {
                 let mut peers = self.peers(at, &name).into_iter();
                 let current = |peer| self.disk_state(peer, &name, volume) == DiskState::UpToDate;
@@ -373,14 +374,11 @@ impl Cluster {
                 if self.role(at, &name) == Role::Primary && self.peers(at, &name).is_empty() {
                     return refuse(codes::SS_NO_UP_TO_DATE_DISK, "");
                 }
-                if !self.peers(at, &name).is_empty() {
+                let is_refused = dialect == Dialect::V84 || !self.primaries(at, &name).is_empty();
+                if is_refused && !self.peers(at, &name).is_empty() {
                     return refuse(codes::SS_CONNECTED_OUTDATES, "");
                 }
-                self.step(at, |state| {
-                    if let Some(device) = device_mut(state, &name, volume) {
-                        device.disk_state = DiskState::Outdated;
-                    }
-                });
+                self.set_disk_state(at, &name, volume, DiskState::Outdated);
                 self.keep_disk_state(at, &name, volume);
                 Ok(())
             }

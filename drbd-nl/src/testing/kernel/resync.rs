@@ -21,13 +21,27 @@ impl Cluster {
                 for volume in self.volumes(at, &name) {
                     if far {
                         self.outdate(at, &name, volume);
-                    } else {
+                    } else if !self.stays_outdated(at, &name, volume) {
                         self.catch_up(at, &name, volume);
                     }
                 }
                 self.tell_stable(at, &name);
             }
         }
+    }
+
+    /// Among connected Secondaries of DRBD 9, only a request makes a disk Outdated, and that lasts.
+    fn stays_outdated(&self, at: usize, name: &ResourceName, volume: VolumeNumber) -> bool {
+        let is_same =
+            |peer: &usize| matches!(self.relation(at, *peer, name, volume), Some(Relation::Same));
+        self.nodes[at].voice.dialect == crate::Dialect::V9
+            && self.disk_state(at, name, volume) == DiskState::Outdated
+            && self.primaries(at, name).is_empty()
+            && self.nodes[at]
+                .state
+                .by_name(name)
+                .is_some_and(|it| it.connections.len() == self.peers(at, name).len())
+            && self.peers(at, name).iter().all(is_same)
     }
 
     /// Whether there is a Primary that others reach and this node does not.
@@ -310,9 +324,6 @@ impl Cluster {
                 self.start_resync(at, other, name, volume);
             }
             _ => {
-                if self.disk_state(at, name, volume) == DiskState::Diskless {
-                    return refuse(codes::ERR_NO_DISK, "");
-                }
                 let options = self
                     .towards(at, name, peer)
                     .and_then(|c| c.options.as_ref());
