@@ -7,8 +7,8 @@ use std::path::Path;
 
 use crate::clone::CloneOptions;
 use crate::config_file::ConfigFile;
-use crate::layout;
 use crate::path::ContainerName;
+use crate::paths_in_text::rebase;
 use crate::rootfs::Rootfs;
 
 impl ConfigFile {
@@ -26,7 +26,7 @@ impl ConfigFile {
     /// IP addresses, groups and autostart remain the same as the original's.
     #[must_use]
     pub fn for_copy(&self, from: &Path, to: &Path) -> Self {
-        let mut copy = Self::parse(&layout::rebase(&self.to_bytes(), from, to));
+        let mut copy = Self::parse(&rebase(&self.to_bytes(), from, to));
         copy.keep_includes(self);
         let name = to.file_name().unwrap_or_default();
         let mut rootfs = std::ffi::OsString::from("btrfs:");

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use btrfs_ops::DeleteOptions;
@@ -12,6 +12,7 @@ use crate::container::Container;
 use crate::error::{Error, ErrorKind, Result};
 use crate::files::exists;
 use crate::job::{Job, Needs};
+use crate::ownership::{belongs_to, refuse_mounts};
 use crate::partial::claim::{Claim, Found};
 use crate::partial::marker::MARKER;
 use crate::path::{ContainerName, LxcPath, canonical_prefix};
@@ -19,7 +20,7 @@ use crate::rootfs::Rootfs;
 use crate::state::Outcome;
 use crate::storage::{self, Storage};
 use crate::wire::{Edit, Verb};
-use crate::{dependents, layout, mount_table, tree};
+use crate::{dependents, layout, tree};
 
 impl Container {
     /// Deletes the container: its directory, configuration and root file
@@ -134,24 +135,26 @@ impl Container {
     }
 
     fn destroy_all(&self, job: &Job) -> Result<()> {
-        refuse_clones(job, &self.dir())?;
-        self.delete_all_snapshots(job)?;
-        let rootfs = self.rootfs()?;
+        let (dir, rootfs) = (self.dir(), self.rootfs()?);
+        refuse_clones(job, &dir)?;
         let managed = self
             .config_item("lxc.rootfs.managed")?
             .is_none_or(|it| it != "0");
         let place = (self.lxcpath(), self.name());
         let Some(storage) = own_storage(rootfs.as_ref()) else {
+            self.delete_all_snapshots(job)?;
             return by_liblxc(job, place, self.edits.clone(), rootfs.as_ref());
         };
-        let is_inside =
-            |it: &Storage| canonical_prefix(it.files()).starts_with(canonical_prefix(&self.dir()));
-        if !managed && storage.as_ref().is_some_and(is_inside) {
+        if !managed && storage.as_ref().is_some_and(|it| is_inside(it, &dir)) {
             let detail = "its root file system is in its directory, but lxc.rootfs.managed is 0: move it, or remove that line";
             return Err(job.error(ErrorKind::Unsupported, detail));
         }
+        let storage = deletable(job, &dir, storage.filter(|_| managed))?;
+        self.delete_all_snapshots(job)?;
         self.run_hooks(job, None)?;
-        remove_rootfs(job, &self.dir(), storage.filter(|_| managed).as_ref())?;
+        if let Some(storage) = storage {
+            remove_storage(job, &storage)?;
+        }
         job.begin_change()?;
         // A full file system may have no room for the marker, and must not prevent the deletion.
         let _marker = (self.needs_files_beside_config())
@@ -179,7 +182,7 @@ impl Claim {
         };
         let rootfs = Rootfs::of_items(&config.expanded(Path::new("/")));
         match own_storage(rootfs.as_ref()) {
-            Some(storage) => remove(job, &dir, storage.as_ref()),
+            Some(storage) => remove(job, &dir, storage),
             None => {
                 let key = b"lxc.hook.destroy".to_vec();
                 by_liblxc(job, place, vec![Edit::Clear { key }], rootfs.as_ref())
@@ -246,17 +249,28 @@ fn by_liblxc(
 }
 
 /// Deletes a root file system, and then the directory of its container.
-fn remove(job: &Job, dir: &Path, storage: Option<&Storage>) -> Result<()> {
-    remove_rootfs(job, dir, storage)?;
+fn remove(job: &Job, dir: &Path, storage: Option<Storage>) -> Result<()> {
+    if let Some(storage) = deletable(job, dir, storage)? {
+        remove_storage(job, &storage)?;
+    }
     job.begin_change()?;
     remove_dir(job, dir)
 }
 
-fn remove_rootfs(job: &Job, dir: &Path, storage: Option<&Storage>) -> Result<()> {
-    let real = canonical_prefix(dir);
+fn is_inside(storage: &Storage, dir: &Path) -> bool {
+    canonical_prefix(storage.files()).starts_with(canonical_prefix(dir))
+}
+
+/// The root file system that goes with a container's directory, unless a mount prevents the deletion of either.
+fn deletable(job: &Job, dir: &Path, storage: Option<Storage>) -> Result<Option<Storage>> {
     let storage = storage.filter(|storage| belongs_to(storage.files(), dir));
-    refuse_mounts(&real, storage).map_err(job.failed("it cannot be deleted"))?;
-    storage.map_or(Ok(()), |storage| remove_storage(job, storage))
+    let outside = storage.iter().filter(|it| !is_inside(it, dir));
+    let checked = outside
+        .map(Storage::files)
+        .chain([dir])
+        .try_for_each(refuse_mounts);
+    checked.map_err(job.failed("it cannot be deleted"))?;
+    Ok(storage)
 }
 
 fn remove_dir(job: &Job, dir: &Path) -> Result<()> {
@@ -277,56 +291,6 @@ fn remove_dir(job: &Job, dir: &Path) -> Result<()> {
     rest().map_err(job.failed("its directory cannot be deleted"))
 }
 
-/// A configuration that was copied by hand may name the files of another container, or of this machine.
-fn belongs_to(files: &Path, dir: &Path) -> bool {
-    let (lxcpath, files, dir) = (
-        dir.parent().unwrap_or(dir),
-        canonical_prefix(files),
-        canonical_prefix(dir),
-    );
-    if dir.starts_with(&files) || files.starts_with(&dir) {
-        return !dir.starts_with(&files);
-    }
-    let rootfs_of =
-        |other: &Path| Rootfs::of_items(&layout::config(other).ok()?.expanded(Path::new("/")));
-    let overlaps = |layer: &Path| {
-        let layer = canonical_prefix(layer);
-        layer.starts_with(&files) || files.starts_with(&layer) && layer.parent().is_some()
-    };
-    let is_used_by = |name: &String| {
-        let other = canonical_prefix(&lxcpath.join(name));
-        other != dir && rootfs_of(&other).is_some_and(|it| it.layers().into_iter().any(overlaps))
-    };
-    !files
-        .ancestors()
-        .skip(1)
-        .any(|above| rootfs_of(above).is_some())
-        && layout::containers(lxcpath).is_ok_and(|names| !names.iter().any(is_used_by))
-}
-
-/// A deletion would stop halfway at a mount point, and would empty a directory that is mounted elsewhere.
-fn refuse_mounts(dir: &Path, storage: Option<&Storage>) -> io::Result<()> {
-    let files = storage.map(|storage| canonical_prefix(storage.files()));
-    let is_inside =
-        |point: &PathBuf| point.starts_with(dir) || files.iter().any(|it| point.starts_with(it));
-    let mut mounted = mount_table::mount_points()?.into_iter().find(is_inside);
-    // The deletion of a subvolume makes this check itself.
-    if let (None, Some(Storage::Directory(path))) = (&mounted, storage)
-        && let Ok(root) = fs::File::open(path)
-    {
-        mounted = btrfs_ops::mounts_below(root)?
-            .pop()
-            .map(|it| it.mount_point);
-    }
-    match mounted {
-        Some(point) => Err(io::Error::new(
-            io::ErrorKind::ResourceBusy,
-            format!("unmount {} first", point.display()),
-        )),
-        None => Ok(()),
-    }
-}
-
 /// Takes the files from their place in one step, so that no container starts with half of them.
 fn remove_storage(job: &Job, storage: &Storage) -> Result<()> {
     const FAILED: &str = "its root file system cannot be deleted";
@@ -336,16 +300,10 @@ fn remove_storage(job: &Job, storage: &Storage) -> Result<()> {
         return Ok(());
     }
     job.begin_change()?;
-    if matches!(storage, Storage::Subvolume(_)) {
-        use btrfs_ops::ErrorKind::{Mounted, NoProc};
-        match btrfs_ops::delete_path(files, &DeleteOptions::new()) {
-            Ok(_) => return Ok(()),
-            Err(error) if matches!(error.kind(), Mounted | NoProc) => {
-                job.set_changed(before);
-                return Err(job.failed(FAILED)(error));
-            }
-            Err(_) => {}
-        }
+    // The caller has looked for mounts.
+    let options = DeleteOptions::new().even_while_mounted();
+    if matches!(storage, Storage::Subvolume(_)) && btrfs_ops::delete_path(files, &options).is_ok() {
+        return Ok(());
     }
     let moved = fs::rename(files, &aside).inspect_err(|_| job.set_changed(before));
     moved

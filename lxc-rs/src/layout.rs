@@ -4,10 +4,8 @@
 //! not even the machine that the container belongs to. They also work on a
 //! store that was mounted for inspection.
 
-use std::ffi::OsStr;
 use std::fs;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use bounded_read::Limit;
@@ -166,70 +164,10 @@ fn optional(file: &Path) -> Result<Option<Vec<u8>>> {
     }
 }
 
-/// Replaces paths below the directory `from` by paths below `to`, everywhere in
-/// a configuration.
-pub(crate) fn rebase(text: &[u8], from: &Path, to: &Path) -> Vec<u8> {
-    let (mut moved, mut done) = (Vec::with_capacity(text.len()), 0);
-    for at in occurrences(text, from) {
-        moved.extend([&text[done..at], to.as_os_str().as_bytes()].concat());
-        done = at + from.as_os_str().len();
-    }
-    moved.extend_from_slice(&text[done..]);
-    moved
-}
-
-/// The paths below the directory `dir` that a text names, relative to it.
-pub(crate) fn paths_below<'t>(text: &'t [u8], dir: &Path) -> Vec<&'t Path> {
-    let relative = |at: usize| {
-        let rest = &text[at + dir.as_os_str().len()..];
-        let path = rest
-            .split(|byte| SEPARATORS.contains(byte))
-            .next()
-            .unwrap_or_default();
-        let path = Path::new(OsStr::from_bytes(path));
-        path.strip_prefix("/").unwrap_or(path)
-    };
-    occurrences(text, dir).into_iter().map(relative).collect()
-}
-
-/// What surrounds a path in a configuration.
-const SEPARATORS: &[u8] = b" \t\r\n:,\"'";
-
-/// Where a text has the path `dir`, as whole components.
-fn occurrences(text: &[u8], dir: &Path) -> Vec<usize> {
-    let (dir, mut found, mut from) = (dir.as_os_str().as_bytes(), Vec::new(), 0);
-    while let Some(at) = find(&text[from..], dir).map(|at| from + at) {
-        from = at + dir.len();
-        let is = |byte: Option<&u8>, or| {
-            byte.is_none_or(|byte| *byte == or || SEPARATORS.contains(byte))
-        };
-        if is(text[..at].last(), b'=') && is(text.get(from), b'/') {
-            found.push(at);
-        }
-    }
-    found
-}
-
-fn find(text: &[u8], part: &[u8]) -> Option<usize> {
-    text.windows(part.len()).position(|window| window == part)
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 mod tests {
     use super::*;
-
-    #[test]
-    fn rebase_rewrites_paths_below_the_directory_but_not_similar_ones() {
-        let text = b"lxc.rootfs.path = btrfs:/srv/m1/rootfs\nlxc.hook.start=/srv/m1/h a:/srv/m1\n\
-            lxc.mount.entry = /srv/m10/x y /mnt/srv/m1/z\n";
-        let moved = rebase(text, Path::new("/srv/m1"), Path::new("/srv/web"));
-        assert_eq!(
-            String::from_utf8(moved).unwrap(),
-            "lxc.rootfs.path = btrfs:/srv/web/rootfs\nlxc.hook.start=/srv/web/h a:/srv/web\n\
-            lxc.mount.entry = /srv/m10/x y /mnt/srv/m1/z\n"
-        );
-    }
 
     #[test]
     fn containers_and_snapshots_are_listed_without_liblxc() {

@@ -17,7 +17,8 @@ use crate::error::{ErrorKind, Result};
 use crate::files::{exists, replace_with};
 use crate::job::{Job, Needs};
 use crate::partial::claim::make_room;
-use crate::path::ContainerName;
+use crate::path::{ContainerName, canonical_prefix};
+use crate::paths_in_text::{paths_below, rebase, respell};
 use crate::rootfs::Rootfs;
 use crate::state::Outcome;
 use crate::{copied, dependents, layout};
@@ -67,11 +68,12 @@ impl Container {
         for snapshot in self.snapshots()? {
             refuse_clones(job, &snapshot.dir)?;
         }
+        let is_inside = |file: &Path| canonical_prefix(file).starts_with(canonical_prefix(&dir));
         for item in layout::config(&dir)?.expanded(Path::new("/")) {
             // A line at the end can override the root file system.
-            if let Some(file) = item.file.filter(|file| !file.starts_with(&dir))
+            if let Some(file) = item.file.filter(|file| !is_inside(file))
                 && item.key != "lxc.rootfs.path"
-                && !layout::paths_below(item.value.as_bytes(), &dir).is_empty()
+                && !paths_below(&respell(item.value.as_bytes(), &dir), &dir).is_empty()
             {
                 let detail = format!(
                     "{} has a path into its directory, in line {}: move that line into its configuration",
@@ -86,6 +88,8 @@ impl Container {
 }
 
 fn move_directory(old: &Path, new: &Path) -> io::Result<()> {
+    // Links to the old name cannot be followed afterwards.
+    rewrite_all(old, &|text| respell(text, old), &|_| ())?;
     Dir::open(old)?.replace(RENAMED_FROM, old.as_os_str().as_bytes(), 0o644, None)?;
     // Its bases must be protected under both names.
     dependents::update(old, |clones| clones.push(new.to_owned()))?;
@@ -110,39 +114,49 @@ pub(crate) fn complete(new: &Path) -> io::Result<()> {
     if !snapshots[0].starts_with(&old) && exists(&snapshots[0]) {
         std::fs::rename(&snapshots[0], &snapshots[1])?;
     }
-    let moved = |text: &[u8]| {
-        layout::rebase(
-            &layout::rebase(text, &snapshots[0], &snapshots[1]),
-            &old,
-            new,
-        )
-    };
+    let moved = |text: &[u8]| rebase(&rebase(text, &snapshots[0], &snapshots[1]), &old, new);
     let host_name = |dir: &Path| {
         let name = ContainerName::new(dir.file_name().unwrap_or_default().to_string_lossy());
         name.map(|name| name.host_name().to_owned())
     };
-    let dirs = layout::snapshots(new)?
-        .into_iter()
-        .map(|snapshot| snapshot.dir);
-    for dir in dirs.chain([new.to_owned()]) {
-        let file = dir.join("config");
-        let mut config = ConfigFile::parse(&moved(&bounded_read::read(&file, Limit::CONFIG)?));
-        rewrite_named(&config, new, &moved, 0)?;
-        if let Some(rootfs) = Rootfs::of_items(&config.expanded(Path::new("/"))) {
-            let value = moved(rootfs.to_value().as_bytes());
-            copied::settle_rootfs(&mut config, &Rootfs::parse(OsStr::from_bytes(&value)));
+    let host_names = [host_name(&old)?, host_name(new)?];
+    rewrite_all(new, &moved, &|config| {
+        if config.get("lxc.uts.name") == Some(host_names[0].as_ref()) {
+            config.set("lxc.uts.name", &host_names[1]);
         }
-        if config.get("lxc.uts.name") == Some(host_name(&old)?.as_ref()) {
-            config.set("lxc.uts.name", host_name(new)?);
-        }
-        replace_with(&file, &config.to_bytes())?;
-    }
+    })?;
     dependents::update(new, |clones| {
         clones.retain(|clone| !clone.starts_with(&old))
     })?;
     let dir = Dir::open(new)?;
     dir.remove(RENAMED_FROM)?;
     Ok(dir.sync()?)
+}
+
+/// Changes the paths in the configurations of a container and its snapshots, and then applies `edit` to each.
+fn rewrite_all(
+    home: &Path,
+    moved: &dyn Fn(&[u8]) -> Vec<u8>,
+    edit: &dyn Fn(&mut ConfigFile),
+) -> io::Result<()> {
+    let dirs = layout::snapshots(home)?
+        .into_iter()
+        .map(|snapshot| snapshot.dir);
+    for dir in dirs.chain([home.to_owned()]) {
+        let file = dir.join("config");
+        let text = bounded_read::read(&file, Limit::CONFIG)?;
+        let mut config = ConfigFile::parse(&moved(&text));
+        rewrite_named(&config, home, moved, 0)?;
+        if let Some(rootfs) = Rootfs::of_items(&config.expanded(Path::new("/"))) {
+            let value = moved(rootfs.to_value().as_bytes());
+            copied::settle_rootfs(&mut config, &Rootfs::parse(OsStr::from_bytes(&value)));
+        }
+        edit(&mut config);
+        if config.to_bytes() != text {
+            replace_with(&file, &config.to_bytes())?;
+        }
+    }
+    Ok(())
 }
 
 /// Rewrites the includes and fstab files in `dir` that a configuration names.

@@ -14,6 +14,7 @@ use crate::destroy::refuse_clones;
 use crate::error::{ErrorKind, Result};
 use crate::job::{Job, Needs};
 use crate::layout::{self, Snapshot};
+use crate::ownership::{belongs_to, refuse_mounts};
 use crate::path::ContainerName;
 use crate::rootfs::{self, Rootfs};
 use crate::state::Outcome;
@@ -72,7 +73,8 @@ impl Container {
     /// [`ErrorKind::NestedSubvolumes`]; [`ErrorKind::HasSnapshots`] if clones need its files; [`ErrorKind::WrongDriver`] unless
     /// container and snapshot are both of the same driver, `btrfs`, or with
     /// [`RestoreOptions::allow_copy`] `dir` or `overlay` over the same lower
-    /// directory; [`ErrorKind::Io`] with the path and the errno.
+    /// directory; [`ErrorKind::Refused`] if the root file system is another container's; [`ErrorKind::Io`] with the path
+    /// and the errno, also if the root file system is mounted somewhere or has a mount in it.
     ///
     /// # Privileges
     ///
@@ -91,6 +93,14 @@ impl Container {
             let rootfs = container.copyable_rootfs(job, options.allow_copy)?;
             let (source, target) = exchangeable(job, &snapshot, &rootfs)?;
             refuse_clones(job, &container.dir())?;
+            if !belongs_to(target.files(), &container.dir()) {
+                let detail = format!(
+                    "{} is also another container's: make a new container, by restore_snapshot_as",
+                    target.files().display()
+                );
+                return Err(job.error(ErrorKind::Refused, detail));
+            }
+            refuse_mounts(target.files()).map_err(job.failed("its root file system is in use"))?;
             if !options.lose_nested {
                 refuse_nested(job, target.files(), &snapshot, "would be lost", |_| true)?;
             }
@@ -119,7 +129,8 @@ impl Container {
         };
         let configure = || -> io::Result<_> {
             let homes = [snapshot.dir.clone()];
-            let mut config = named_files::adopt(&saved, &homes, &self.dir(), Adoption::Restore)?;
+            let (mut config, _) =
+                named_files::adopt(job, &saved, &homes, &self.dir(), Adoption::Restore)?;
             config.set("lxc.rootfs.path", rootfs.to_value());
             copied::settle_rootfs(&mut config, rootfs);
             files::flush(&self.dir())?;
@@ -148,7 +159,8 @@ impl Container {
     }
 
     /// Makes a new container from a snapshot. The options decide whether it
-    /// keeps host name and hardware addresses.
+    /// keeps host name and hardware addresses. Directories of data in the container's directory are in no snapshot,
+    /// so it gets them as they are now.
     ///
     /// # Errors
     ///

@@ -150,9 +150,9 @@ impl Storage {
 }
 
 /// Ends a copy at the deadline, and keeps nested subvolumes apart in a subvolume.
-struct Copier<'a> {
-    job: &'a Job,
-    subvolume: bool,
+pub(crate) struct Copier<'a> {
+    pub(crate) job: &'a Job,
+    pub(crate) subvolume: bool,
 }
 
 impl Destination for Copier<'_> {
@@ -167,6 +167,11 @@ impl Destination for Copier<'_> {
     fn reserve(&mut self, _bytes: u64) -> io::Result<()> {
         Ok(self.job.check()?)
     }
+}
+
+/// Identifies the Btrfs file system of a directory.
+pub(crate) fn file_system(dir: &Path) -> Option<impl PartialEq + use<>> {
+    Some(btrfs_ops::filesystem_info(Dir::open(dir).ok()?).ok()?.fsid)
 }
 
 /// Opens the directory of a path that no container controls, and returns it with the last name.

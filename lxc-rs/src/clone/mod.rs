@@ -20,7 +20,7 @@ use crate::job::{Job, Needs};
 use crate::partial::claim::Claim;
 use crate::path::{ContainerName, LxcPath};
 use crate::state::Outcome;
-use crate::storage::Storage;
+use crate::storage::{Storage, file_system};
 use crate::{copied, dependents, files};
 
 use named_files::Adoption;
@@ -151,6 +151,7 @@ impl Container {
         purpose: &Purpose,
     ) -> Result<()> {
         let (dir, mut config) = (claim.dir(), ConfigFile::parse(&self.config_text()?));
+        let mut has_data = false;
         let mut describe = || -> io::Result<()> {
             // The container's root must be able to enter it.
             let (original, home) = (
@@ -159,14 +160,11 @@ impl Container {
             );
             home.set_owner(original.owner())?;
             home.set_mode(original.metadata().mode() & 0o7777)?;
-            config = match purpose {
-                Purpose::Clone { homes } => {
-                    named_files::adopt(&config, homes, &dir, Adoption::Clone)?
-                }
-                Purpose::Snapshot { .. } => {
-                    named_files::adopt(&config, &[self.dir()], &dir, Adoption::Snapshot)?
-                }
+            let (homes, adoption) = match purpose {
+                Purpose::Clone { homes } => (homes.clone(), Adoption::Clone),
+                Purpose::Snapshot { .. } => (vec![self.dir()], Adoption::Snapshot),
             };
+            (config, has_data) = named_files::adopt(job, &config, &homes, &dir, adoption)?;
             let is_unmanaged = config.effective(MANAGED).is_some_and(|it| it == "0");
             if is_unmanaged && matches!(purpose, Purpose::Clone { .. }) {
                 config.settle(MANAGED, "1".as_ref());
@@ -180,10 +178,10 @@ impl Container {
             self.record_bases(&dir, plan, purpose)
         };
         describe().map_err(job.failed("the configuration cannot be copied"))?;
-        // A Btrfs snapshot commits all that has been written.
         let filled = plan.target.fill(&plan.source, plan.shares, job);
         filled.map_err(job.failed("the root file system cannot be copied"))?;
-        let mut is_durable = plan.shares;
+        // A Btrfs snapshot commits all that has been written, except the content of files elsewhere.
+        let mut is_durable = plan.shares && !has_data;
         if matches!(purpose, Purpose::Clone { .. }) {
             job.unlock();
             let cloned = Cloned {
@@ -242,8 +240,6 @@ struct Plan {
 impl Plan {
     /// `None` if the options need one of liblxc's drivers. `dir` is that of the new container.
     fn new(job: &Job, source: Storage, dir: &Path, options: &CloneOptions) -> Result<Option<Self>> {
-        let file_system =
-            |path: &Path| Some(btrfs_ops::filesystem_info(Dir::open(path).ok()?).ok()?.fsid);
         let destination = dir.parent().and_then(file_system);
         let may_copy = options.copy || options.maybe_snapshot;
         let target = match (&source, options.backing.as_deref()) {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
+use std::ops::Range;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
@@ -11,8 +12,13 @@ use bounded_read::Limit;
 use confined_fs::{Attributes, Dir};
 
 use crate::config_file::{ConfigFile, Line};
-use crate::mount_table::{escape, unescape};
-use crate::{include, layout, tree};
+use crate::job::Job;
+use crate::mount_table::{escape, mount_points, unescape};
+use crate::path::canonical_prefix;
+use crate::paths_in_text::{is_mount, paths_below, rebase, respell, spelled_in};
+use crate::rootfs::{self, Rootfs};
+use crate::storage::{self, Storage};
+use crate::{include, tree};
 
 /// The keys whose files name further paths.
 pub(crate) const WITH_PATHS: [&str; 2] = ["lxc.include", "lxc.mount.fstab"];
@@ -45,14 +51,22 @@ enum Named {
 }
 
 /// Copies the named files from the directories `homes` to `to`, and returns the configuration with the new paths. If
-/// several homes have a file, the first counts.
+/// several homes have a file, the first counts. The flag says that data was copied, which is not on disk yet.
 pub(crate) fn adopt(
+    job: &Job,
     config: &ConfigFile,
     homes: &[PathBuf],
     to: &Path,
     adoption: Adoption,
-) -> io::Result<ConfigFile> {
+) -> io::Result<(ConfigFile, bool)> {
+    let rootfs = Rootfs::of_items(&config.expanded(Path::new("/"))).map(|it| it.path);
+    let is_outside = |path: &PathBuf| {
+        !(homes.iter())
+            .any(|home| canonical_prefix(path.parent().unwrap_or(path)) == canonical_prefix(home))
+    };
     let mut copier = Copier {
+        job,
+        outside_rootfs: rootfs.filter(is_outside),
         homes,
         to,
         adoption,
@@ -63,10 +77,13 @@ pub(crate) fn adopt(
     for (path, (home, named)) in &copier.named {
         copier.copy(&Dir::open(home)?, path, named)?;
     }
-    Ok(ConfigFile::parse(&text))
+    let has_data = (copier.named.values()).any(|(_, named)| matches!(named, Named::Data));
+    Ok((ConfigFile::parse(&text), has_data))
 }
 
 struct Copier<'a> {
+    job: &'a Job,
+    outside_rootfs: Option<PathBuf>,
     homes: &'a [PathBuf],
     to: &'a Path,
     adoption: Adoption,
@@ -79,44 +96,74 @@ impl<'a> Copier<'a> {
     fn rewrite(&mut self, text: &[u8], depth: usize) -> io::Result<Vec<u8>> {
         let mut rewritten = Vec::new();
         for line in text.split_inclusive(|byte| *byte == b'\n') {
-            let mut line = line.to_vec();
+            let mut line = self.with_relative_target(line);
             for home in self.homes {
-                line = self.rewrite_line(line, home, depth)?;
+                line = self.rewrite_line(respell(&line, home), home, depth)?;
             }
             rewritten.extend(line);
         }
         Ok(rewritten)
     }
 
-    fn rewrite_line(&mut self, line: Vec<u8>, home: &'a Path, depth: usize) -> io::Result<Vec<u8>> {
+    /// liblxc skips a mount whose target is in the original's root file system.
+    fn with_relative_target(&self, line: &[u8]) -> Vec<u8> {
+        let root = self
+            .outside_rootfs
+            .as_deref()
+            .filter(|_| is_mount(line))
+            .map(escape);
+        let is_target = |at: &Range<usize>| {
+            let before = line[..at.start].trim_ascii_end();
+            !before.is_empty() && !before.ends_with(b"=")
+        };
+        let mut line_with_target = line.to_vec();
+        if let Some(root) = root
+            && let Some(at) = paths_below(line, &root).into_iter().find(is_target)
+        {
+            line_with_target.splice(at.start..at.start + root.as_os_str().len(), *b".");
+        }
+        line_with_target
+    }
+
+    fn rewrite_line(
+        &mut self,
+        mut line: Vec<u8>,
+        home: &'a Path,
+        depth: usize,
+    ) -> io::Result<Vec<u8>> {
         let parsed = Line::parse(&line);
         let (key, value) = parsed.item().unwrap_or_default();
-        let is_mount = key == "lxc.mount.entry" || !key.starts_with("lxc.");
-        let [from, to] = [home, self.to].map(|dir| {
-            if is_mount {
-                escape(dir)
-            } else {
-                dir.to_owned()
-            }
-        });
-        let paths = if key == "lxc.rootfs.path" || parsed.text().starts_with(b"#") {
-            Vec::new()
-        } else if WITH_PATHS.contains(&key) || LOGS.contains(&key) {
-            Vec::from_iter(Path::new(value).strip_prefix(home).map(Path::to_owned))
-        } else {
-            let spelled = layout::paths_below(&line, &from).into_iter();
-            spelled
-                .map(|path| unescape(path.as_os_str().as_bytes()))
-                .collect()
-        };
-        let mut moves = true;
-        for path in paths {
-            moves &= self.note(home, &path, key, depth)?;
+        let spelled = |path: &Path| spelled_in(parsed.text(), path);
+        if key == "lxc.rootfs.path" || parsed.text().starts_with(b"#") {
+            return Ok(rebase(&line, home, self.to));
         }
-        Ok(match moves {
-            true => layout::rebase(&line, &from, &to),
-            false => line,
-        })
+        let is_whole = WITH_PATHS.contains(&key) || LOGS.contains(&key);
+        for mut at in paths_below(&line, &spelled(home)).into_iter().rev() {
+            if is_whole {
+                // Such a value is one path, which may have spaces.
+                at.end = at.start + value.len();
+            }
+            let source = match line.get(at.clone()) {
+                Some(field) if is_mount(parsed.text()) => unescape(field),
+                field => OsStr::from_bytes(field.unwrap_or_default()).into(),
+            };
+            let Ok(path) = source.strip_prefix(home) else {
+                continue;
+            };
+            if self.note(home, path, key, depth)? {
+                let home = at.start..at.start + spelled(home).as_os_str().len();
+                line.splice(home, spelled(self.to).into_os_string().into_vec());
+            } else if self.adoption == Adoption::Clone {
+                // The clone must not need a link in the original's directory.
+                line.splice(
+                    at,
+                    spelled(&canonical_prefix(&source))
+                        .into_os_string()
+                        .into_vec(),
+                );
+            }
+        }
+        Ok(line)
     }
 
     /// False if the path must keep leading to the original.
@@ -209,21 +256,38 @@ impl<'a> Copier<'a> {
             Named::Includes => self.match_includes(from, &to, path)?,
             Named::Data if from.inode(path)?.metadata().is_dir() => {
                 if to.find(path)?.is_none() {
-                    tree::copy_with(&from.dir(path)?, &to.create_dir(path, 0o700)?, &mut ())?;
+                    self.copy_directory(from, &to, path)?;
                 }
             }
             Named::Data if self.adoption == Adoption::Restore && to.find(path)?.is_some() => {}
             Named::Data => {
                 to.remove(path)?;
-                confined_fs::copy_content(
-                    &from.inode(path)?.open()?,
-                    &to.create_file(path)?,
-                    &mut |_| Ok(()),
-                )?;
+                let (original, copy) = (from.inode(path)?, to.create_file(path)?);
+                // Btrfs takes these flags only while the file is empty, and other file systems need not.
+                let _ = to.inode(path)?.set_flags(original.flags()?.unlocked());
+                let in_time = &mut |_| Ok(self.job.check()?);
+                confined_fs::copy_content(&original.open()?, &copy, in_time)?;
                 attributes(path)?;
             }
         }
         Ok(())
+    }
+
+    fn copy_directory(&self, from: &Dir, to: &Dir, path: &Path) -> io::Result<()> {
+        let (job, source) = (self.job, from.path().join(path));
+        let real = canonical_prefix(&source);
+        if let Some(point) = mount_points()?.iter().find(|it| it.starts_with(&real)) {
+            let text = format!("the copy would lack {}: unmount it first", point.display());
+            return Err(io::Error::other(text));
+        }
+        let destination = storage::file_system(self.to);
+        let subvolume = destination.is_some();
+        if subvolume && rootfs::is_subvolume(&source) {
+            let shares = destination == storage::file_system(&source);
+            return Storage::Subvolume(source).copy_to(&self.to.join(path), true, shares, job);
+        }
+        let copier = &mut storage::Copier { job, subvolume };
+        tree::copy_with(&from.dir(path)?, &to.create_dir(path, 0o700)?, copier)
     }
 
     /// Gives a directory of includes the links that the original has, and removes the includes that the original lacks.

@@ -23,6 +23,9 @@ fn containers_with_other_layouts_are_copied_and_destroyed_on_a_node() {
         "layouts::inner_a_restore_knows_subvolumes_in_a_directory_and_behind_a_link",
         "layouts::inner_a_copy_needs_neither_btrfs_nor_free_quota",
         "layouts::inner_a_destroy_marks_the_container_before_its_includes_go",
+        "layouts::inner_paths_through_a_linked_lxcpath_are_the_containers_own",
+        "layouts::inner_restore_and_destroy_refuse_before_they_change_anything",
+        "layouts::inner_a_clone_keeps_its_mounts_and_outlives_its_original",
         "layouts::inner_kept_capabilities_replace_the_dropped_ones_of_the_defaults",
     ];
     in_node(&tests, &[]);
@@ -272,4 +275,125 @@ fn inner_a_destroy_marks_the_container_before_its_includes_go() {
         names,
         ["rootfs", "partial", "own.conf", "config", "partial"]
     );
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_paths_through_a_linked_lxcpath_are_the_containers_own() {
+    let store = store("linked");
+    let link = store.as_path().with_file_name("link-to-linked");
+    symlink(store.as_path(), &link).unwrap();
+    let original = create(&store, "m1");
+    write(&original.dir().join("data/f"), "original");
+    let file = configured(
+        &original,
+        "lxc.mount.entry = @/data a none bind,create=dir 0 0\n",
+    );
+    let [real, spelled] = [store.as_path(), &link].map(|path| path.to_str().unwrap());
+    write(
+        &file.config_file(),
+        &read(&file.config_file()).replace(real, spelled),
+    );
+
+    let original = Container::open(&store, "m1").unwrap();
+    let copy = done(original.clone_to(name("m2"), &CloneOptions::new(), LONG));
+    let renamed = done(original.rename(name("m3"), LONG));
+    for container in [copy, renamed] {
+        start(&container);
+        assert_eq!(sh(&container, "cat /a/f; echo changed >/a/f"), "original");
+        stop(&container);
+    }
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_restore_and_destroy_refuse_before_they_change_anything() {
+    let store = store("guarded");
+    let owner = create(&store, "m1");
+    let (rootfs, data) = (owner.dir().join("rootfs"), owner.dir().join("data"));
+    let (elsewhere, ran) = (store.as_path().join(".mnt"), store.as_path().join(".ran"));
+    for dir in [&elsewhere, &data] {
+        fs::create_dir(dir).unwrap();
+    }
+    let hook = format!("lxc.hook.destroy = /bin/sh -c ': >{}'\n", ran.display());
+    let owner = configured(&owner, &hook);
+    let borrower = naming(&store, "m2", "btrfs", &rootfs);
+    for container in [&owner, &borrower] {
+        done(container.snapshot(&SnapshotOptions::new(), LONG));
+    }
+    write(&rootfs.join("new"), "kept");
+    let is_refused = |result: lxc_rs::Result<Outcome>| {
+        assert!(!result.unwrap_err().may_have_taken_effect());
+        assert_eq!(read(&rootfs.join("new")), "kept");
+        assert!(owner.snapshots().unwrap().len() == 1 && !ran.exists());
+    };
+    let restore = |it: &Container| it.restore_snapshot("snap0", &RestoreOptions::new(), LONG);
+    is_refused(restore(&borrower));
+    let inside = rootfs.join("tmp");
+    for (source, target) in [
+        (&inside, &elsewhere),
+        (&elsewhere, &inside),
+        (&data, &elsewhere),
+    ] {
+        bind_mount(source, target);
+        if *source != data {
+            is_refused(restore(&owner));
+        }
+        is_refused(
+            Container::open(&store, "m1")
+                .unwrap()
+                .destroy_with_snapshots(LONG),
+        );
+        umount(target).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_a_clone_keeps_its_mounts_and_outlives_its_original() {
+    let store = store("outlived");
+    let (original, shared) = (create(&store, "m1"), store.as_path().join(".shared"));
+    let dir = original.dir();
+    write(&shared.join("f"), "shared");
+    write(&shared.join("common.conf"), "lxc.start.delay = 1\n");
+    symlink(&shared, dir.join("link")).unwrap();
+    symlink(shared.join("common.conf"), dir.join("common.conf")).unwrap();
+    Subvolume::create_path(dir.join("volume")).unwrap();
+    fs::create_dir(dir.join("volume/below")).unwrap();
+    write(&dir.join("image"), "");
+    oracle("chattr", &["+C", dir.join("image").to_str().unwrap()]);
+    let original = configured(
+        &original,
+        "lxc.include = @/common.conf
+lxc.mount.entry = @/link @/rootfs/a none bind,create=dir 0 0
+lxc.mount.entry = @/volume b none rbind,create=dir 0 0
+lxc.mount.entry = @/image image none bind,create=file 0 0
+",
+    );
+    let clone = |it: &Container, called| it.clone_to(name(called), &CloneOptions::new(), LONG);
+    bind_mount(&shared, &dir.join("volume/below"));
+    let refused = clone(&original, "m2").unwrap_err();
+    assert!(refused.to_string().contains("volume/below"), "{refused}");
+    umount(&dir.join("volume/below")).unwrap();
+
+    let copy = done(clone(&original, "m2"));
+    done(original.destroy(LONG));
+    assert!(btrfs_ops::is_subvolume(copy.dir().join("volume")).unwrap());
+    let flags = oracle("lsattr", &[copy.dir().join("image").to_str().unwrap()]);
+    assert!(flags.contains("-C-"), "{flags}");
+
+    // Its root file system is now outside of its directory.
+    let (inside, outside) = (copy.dir().join("rootfs"), store.as_path().join(".root"));
+    fs::rename(&inside, &outside).unwrap();
+    let [inside, outside] = [&inside, &outside].map(|path| path.to_str().unwrap());
+    write(
+        &copy.config_file(),
+        &read(&copy.config_file()).replace(inside, outside),
+    );
+    let copy = Container::open(&store, "m2").unwrap();
+    for container in [done(clone(&copy, "m3")), copy] {
+        start(&container);
+        assert_eq!(sh(&container, "cat /a/f"), "shared");
+        stop(&container);
+    }
 }

@@ -1,0 +1,58 @@
+//! Whether files may be deleted or replaced: they are the container's own, and nothing else uses them.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use crate::path::canonical_prefix;
+use crate::rootfs::Rootfs;
+use crate::{layout, mount_table};
+
+/// A configuration that was copied by hand may name the files of another container, or of this machine.
+pub(crate) fn belongs_to(files: &Path, dir: &Path) -> bool {
+    let (lxcpath, files, dir) = (
+        dir.parent().unwrap_or(dir),
+        canonical_prefix(files),
+        canonical_prefix(dir),
+    );
+    if dir.starts_with(&files) || files.starts_with(&dir) {
+        return !dir.starts_with(&files);
+    }
+    let rootfs_of =
+        |other: &Path| Rootfs::of_items(&layout::config(other).ok()?.expanded(Path::new("/")));
+    let overlaps = |layer: &Path| {
+        let layer = canonical_prefix(layer);
+        layer.starts_with(&files) || files.starts_with(&layer) && layer.parent().is_some()
+    };
+    let is_used_by = |name: &String| {
+        let other = canonical_prefix(&lxcpath.join(name));
+        other != dir && rootfs_of(&other).is_some_and(|it| it.layers().into_iter().any(overlaps))
+    };
+    !files
+        .ancestors()
+        .skip(1)
+        .any(|above| rootfs_of(above).is_some())
+        && layout::containers(lxcpath).is_ok_and(|names| !names.iter().any(is_used_by))
+}
+
+/// A deletion would stop halfway at a mount point, and would empty a directory that is mounted elsewhere.
+pub(crate) fn refuse_mounts(dir: &Path) -> io::Result<()> {
+    let dir = canonical_prefix(dir);
+    let busy = |text| Err(io::Error::new(io::ErrorKind::ResourceBusy, text));
+    if let Some(point) = mount_table::mount_points()?
+        .iter()
+        .find(|it| it.starts_with(&dir))
+    {
+        return busy(format!("unmount {} first", point.display()));
+    }
+    match File::open(&dir).map(btrfs_ops::mounts_below) {
+        Ok(mounts) => mounts?.pop().map_or(Ok(()), |at| {
+            let (point, pid) = (at.mount_point.display(), at.pid);
+            busy(match at.own_namespace {
+                true => format!("unmount {point} first"),
+                false => format!("process {pid} has it mounted at {point}: stop that first"),
+            })
+        }),
+        Err(_) => Ok(()),
+    }
+}
