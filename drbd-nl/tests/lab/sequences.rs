@@ -231,6 +231,11 @@ fn inner_the_known_sequences_pass() {
     let start = [LINK, On(0, Initialize)];
     for rest in [
         &[On(0, Secondary), On(1, Outdate)][..],
+        &[
+            On(0, Detach),
+            Link(Net::Usual, Net::OtherSecret),
+            On(0, Attach),
+        ],
         &[On(1, Detach), On(1, Detach), On(0, Verify), LINK],
     ] {
         play([12, 8], &[&start[..], rest].concat());

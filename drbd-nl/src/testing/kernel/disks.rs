@@ -21,6 +21,7 @@ impl Cluster {
             current: Uuid::JUST_CREATED,
             history: Vec::new(),
             state: DiskState::Inconsistent,
+            is_left_behind: false,
             bitmaps: BTreeMap::new(),
         };
         self.nodes[at].disks.insert(path, disk);
@@ -447,6 +448,12 @@ impl Cluster {
         if device.is_some_and(|device| disk.size < device.statistics.size) {
             return refuse(111, "");
         }
+        if disk.is_left_behind
+            && self.role(at, name) == Role::Primary
+            && !self.has_data(at, name, volume)
+        {
+            return refuse(150, "");
+        }
         let mut options = DiskOptions::defaults(node.voice.dialect);
         options.overlay(&given);
         self.step(at, |state| {
@@ -478,6 +485,10 @@ impl Cluster {
         };
         self.keep_disk_state(at, &name, volume);
         self.set_disk_state(at, &name, volume, passing);
+        let continues = self.role(at, &name) == Role::Primary && self.has_data(at, &name, volume);
+        if let Some(disk) = self.disk_mut(at, &name, volume) {
+            disk.is_left_behind = continues;
+        }
         self.step(at, |state| {
             if let Some(device) = device_mut(state, &name, volume) {
                 device.disk_state = DiskState::Diskless;

@@ -49,6 +49,8 @@ struct Disk {
     history: Vec<Uuid>,
     /// The state after the next attach.
     state: DiskState,
+    /// A Primary has lost it, and continued with a peer's data.
+    is_left_behind: bool,
     bitmaps: BTreeMap<Peer, Bitmap>,
 }
 
