@@ -2,10 +2,12 @@
 
 use std::io::{self, Write};
 use std::net::IpAddr;
+use std::os::fd::RawFd;
 use std::os::unix::process::parent_id;
 use std::{env, fs};
 
 use bounded_read::Limit;
+use nix::fcntl::OFlag;
 use node_ops::{shown, shown_lines};
 
 use super::{ANSWER, Call, Helper};
@@ -26,6 +28,27 @@ pub(crate) fn is_invoked() -> bool {
     env::var_os(DETACHED).is_some() || parent.is_ok_and(|stat| is_kernel_thread(&stat))
 }
 
+/// A lock or a file of the caller must not stay open in a process that outlives it. The files that
+/// this program has opened itself are those that would be closed by an exec.
+fn close_inherited_files() {
+    let open = Vec::from_iter(
+        fs::read_dir("/proc/self/fdinfo")
+            .into_iter()
+            .flatten()
+            .flatten(),
+    );
+    let inherited = |entry: &fs::DirEntry| {
+        let number: RawFd = entry.file_name().to_str()?.parse().ok()?;
+        let info = bounded_read::read_to_string(entry.path(), Limit::KERNEL).ok()?;
+        let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
+        let flags = OFlag::from_bits_retain(i32::from_str_radix(flags.trim(), 8).ok()?);
+        (number > 2 && !flags.contains(OFlag::O_CLOEXEC)).then_some(number)
+    };
+    for number in open.iter().filter_map(inherited) {
+        let _ = nix::unistd::close(number);
+    }
+}
+
 /// Reads the flags from the text of `/proc/PID/stat`.
 fn is_kernel_thread(stat: &str) -> bool {
     const PF_KTHREAD: u32 = 0x0020_0000;
@@ -43,6 +66,7 @@ impl Helper<'_> {
         let event = arguments.next().unwrap_or_default();
         let object = arguments.next().unwrap_or_default();
         if event == CONFIRM || event == SCRUB {
+            close_inherited_files();
             let object = object.to_string_lossy();
             let done = if event == SCRUB {
                 let scrubbed = self.scrub_suspected(&object);

@@ -75,28 +75,20 @@ pub(crate) fn spawn_detached(helper: &Path, option: &str, object: &str) -> io::R
     Ok(())
 }
 
-/// Runs the exchange for `object` to its end, and again after each [reconnect](reconnects) for which
-/// DRBD calls no handler. `open` returns the node for a resource name.
+/// Runs the exchange for `object` to its end, or [watches](reconnects) for the need of one. `open`
+/// returns the node for a resource name.
 pub(crate) fn run_exchange(
     object: &str,
     open: impl Fn(&str) -> Option<Node>,
     ask: AskPeer<'_>,
 ) -> Result<()> {
-    while let Some(node) = exchange_once(object, &open, ask)?
-        && node.await_return_without_resync().is_some()
-    {}
-    Ok(())
-}
-
-/// Returns the node, unless another process has taken the exchange over.
-fn exchange_once(
-    object: &str,
-    open: impl Fn(&str) -> Option<Node>,
-    ask: AskPeer<'_>,
-) -> Result<Option<Node>> {
+    if let Some(name) = object.strip_prefix(reconnects::WATCH) {
+        reconnects::watch(name, || open(name));
+        return Ok(());
+    }
     let Some(mut exchange) = Exchange::about(object, |name| Some(open(name)?.generations()))?
     else {
-        return Ok(None);
+        return Ok(());
     };
     // The exchange itself needs no placement, which may be in another file.
     let resource = exchange.resource().to_owned();
@@ -118,6 +110,14 @@ fn exchange_once(
         let peer = peers.find(|peer| node.connection_of(evidence, peer) == Some(connection))?;
         ask(&node.resource, &node.name, peer)
     };
+    let ensure_watch = || {
+        if !PidFile::of_reconnect_watch(&resource).is_running()
+            && let Some(node) = node()
+            && let Ok(drbd) = node.observed()
+        {
+            node.ensure_reconnect_watch(&drbd);
+        }
+    };
     let [mut interval, longest] = ESCALATE;
     let mut since = Instant::now();
     loop {
@@ -130,6 +130,8 @@ fn exchange_once(
                 let markers = runtime::resolve(UNCONFIRMED_RESYNC_DIR);
                 if is_due && one_at_a_time(&markers, escalate).is_some() {
                     (since, interval) = (Instant::now(), (interval * 2).min(longest));
+                    // Without UDP, the exchange listens for minutes.
+                    ensure_watch();
                 }
             }
         }
@@ -145,7 +147,8 @@ fn exchange_once(
             node.forget_generations_before_resync();
         }
     }
-    Ok(exchange.has_finished.then(node).flatten())
+    ensure_watch();
+    Ok(())
 }
 
 /// Runs `work` unless another exchange is doing so. On a busy node all answers are late, and an
@@ -185,6 +188,7 @@ impl Node {
             }
         }
         self.record_diskless_peers(drbd);
+        self.ensure_reconnect_watch(drbd);
         let is_uncompared = is_standby && self.awaits_comparison(drbd);
         let has_marker = is_standby && !markers.is_empty() && self.awaits_end_of_resync(drbd);
         facts.replica_is_older = arrival().is_some_and(|it| it.is_older);

@@ -71,6 +71,7 @@ impl Node {
         self.distrust_one_slot_logs()?;
         let operations = self.conf.attach(&self.family()?).map_err(failed)?;
         self.distrust_detached_disk();
+        self.invalidate_detached_disk()?;
         let done = self.run_all(&operations, deadline)?;
         // The links that a minor's previous resource has left are replaced only once the minor exists.
         self.publish_guards()?;

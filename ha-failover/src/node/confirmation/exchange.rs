@@ -85,8 +85,6 @@ pub(super) struct Exchange {
     pause: Duration,
     /// A resync to this node has begun or ended since the exchange began.
     pub(super) has_received_resync: bool,
-    /// It has ended by itself, and was not replaced.
-    pub(super) has_finished: bool,
 }
 
 fn unreadable(error: drbd_nl::Error) -> Error {
@@ -128,7 +126,6 @@ impl Exchange {
             next_question: now,
             pause: PAUSE[0],
             has_received_resync: false,
-            has_finished: false,
         };
         exchange.look_after_loss(&Evidence::new(resource, exchange.generations.as_ref()));
         Ok(Some(exchange))
@@ -443,9 +440,8 @@ impl Exchange {
         self.finish()
     }
 
-    fn finish(&mut self) -> Progress {
-        self.has_finished = !self.is_replaced();
-        if self.has_finished {
+    fn finish(&self) -> Progress {
+        if !self.is_replaced() {
             PidFile::of_exchange(&self.resource).remove();
         }
         Progress::Done

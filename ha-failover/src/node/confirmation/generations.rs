@@ -1,12 +1,19 @@
 //! The points at which commands record [Btrfs generations](crate::state::generations).
 
 use super::testimony::{Evidence, node_id};
-use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::error::{Error, ErrorKind, Result, chain};
 use crate::base::threads;
-use crate::model::facts::{Disk, Drbd, Role};
+use crate::model::facts::{Disk, Drbd, PeerFacts, Role};
 use crate::node::Node;
+use crate::node::step::{Performed, failed};
 use crate::state::generations::{Generations, generation_on};
 use crate::state::resync_markers::{Marker, MarkerKind};
+
+/// Whether this node has no disk, and a connected peer has the data.
+fn relies_on_peer(drbd: &Drbd) -> bool {
+    let has_data = |peer: &PeerFacts| peer.connected() && peer.is_up_to_date();
+    drbd.all_disks(Disk::Diskless) && drbd.copies().any(|(_, peer)| has_data(peer))
+}
 
 impl Node {
     pub(in crate::node) fn generations(&self) -> Generations {
@@ -35,16 +42,11 @@ impl Node {
         });
     }
 
-    /// Before a standby attaches its disk beside the active node, has it copied in full: nothing shows
-    /// how far the disk got, or what has happened to it since.
+    /// Has the detached disk of a standby beside the active node copied in full: nothing shows how far
+    /// the disk got, or what has happened to it since.
     pub(in crate::node) fn distrust_detached_disk(&self) {
-        let is_beside_active = self.observed().is_ok_and(|drbd| {
-            let mut peers = drbd.copies().map(|(_, peer)| peer);
-            drbd.role != Role::Primary
-                && drbd.all_disks(Disk::Diskless)
-                && drbd.primary_peer().is_some()
-                && peers.any(|peer| peer.connected() && peer.is_up_to_date())
-        });
+        let is_beside_active = (self.observed())
+            .is_ok_and(|drbd| drbd.primary_peer().is_some() && relies_on_peer(&drbd));
         if let Some(generation) = is_beside_active.then(|| self.generation()).flatten() {
             let records = self.generations();
             let _ = self.tidy(|| {
@@ -52,6 +54,18 @@ impl Node {
                 records.update_arrival(|arrival| arrival.is_older = true)
             });
         }
+    }
+
+    /// The same for the active node, which would read from the disk at once, and so cannot wait for
+    /// its peer's word.
+    pub(in crate::node) fn invalidate_detached_disk(&self) -> Performed<()> {
+        if (self.observed()).is_ok_and(|drbd| drbd.role == Role::Primary && relies_on_peer(&drbd)) {
+            for target in self.conf.targets.values() {
+                self.change("marked", || drbd_md::invalidate(target))?
+                    .map_err(|e| failed(chain(&e)))?;
+            }
+        }
+        Ok(())
     }
 
     /// Records, once for each failure, that a connected peer has lost its disk. DRBD calls no handler here for that.
