@@ -72,7 +72,10 @@ impl Helper<'_> {
                 let scrubbed = self.scrub_suspected(&object);
                 scrubbed.map_err(|e| format!("the scrub failed: {}", e.chain()))
             } else {
-                let confirmed = confirmation::complete(&object, || self.cluster());
+                // After an upgrade, the kernel reports the path of this program as deleted.
+                let program = env::current_exe().unwrap_or_default();
+                let cluster = || Ok(self.cluster()?.with_helper(&program));
+                let confirmed = confirmation::complete(&object, cluster);
                 confirmed
                     .map_err(|e| format!("the exchange with the peers has failed: {}", e.chain()))
             };
