@@ -14,6 +14,9 @@ use confined_fs::Dir;
 use nix::fcntl::{Flock, FlockArg};
 
 use crate::files::exists;
+use crate::layout;
+use crate::path::canonical_prefix;
+use crate::rootfs::Rootfs;
 
 const BASES: &str = "lxc_rdepends";
 const CLONES: &str = "lxc_snapshots";
@@ -28,7 +31,11 @@ fn text(file: &Path) -> io::Result<Vec<u8>> {
 /// The directories of the entries.
 fn parse(text: &[u8]) -> Vec<PathBuf> {
     let lines = Vec::from_iter(text.split(|byte| *byte == b'\n').map(OsStr::from_bytes));
-    let entries = lines.chunks_exact(2).filter(|entry| !entry[1].is_empty());
+    let entries = lines
+        .as_chunks()
+        .0
+        .iter()
+        .filter(|[_, name]| !name.is_empty());
     entries.map(PathBuf::from_iter).collect()
 }
 
@@ -59,8 +66,8 @@ pub(crate) fn set_bases(dir: &Path, bases: &[PathBuf]) -> io::Result<()> {
     write(dir, BASES, bases)
 }
 
-/// Names the clones that need the files of the container in `dir`. Its own snapshots do not count.
-pub(crate) fn clones(dir: &Path) -> io::Result<Option<String>> {
+/// Names the clones that need the files of the container or snapshot in `dir`. Its own snapshots do not count.
+pub(crate) fn clones(lxcpath: &Path, dir: &Path) -> io::Result<Option<String>> {
     let text = text(&dir.join(CLONES))?;
     if let Some(count) = count(&text) {
         return Ok((count > 0).then(|| format!("{count}, by its file {CLONES}")));
@@ -68,8 +75,31 @@ pub(crate) fn clones(dir: &Path) -> io::Result<Option<String>> {
     let mut clones = parse(&text);
     // An interrupted call can leave the entry of a clone that is gone.
     clones.retain(|clone| exists(&clone.join(BASES)) && !clone.starts_with(dir));
+    if clones.is_empty() {
+        clones = overlays(lxcpath, dir)?;
+    }
     let names = Vec::from_iter(clones.iter().flat_map(|clone| clone.file_name()));
     Ok((!names.is_empty()).then(|| names.join(", ".as_ref()).display().to_string()))
+}
+
+/// The other containers with a lower directory in `dir`. An overlay that was configured by hand has no record.
+fn overlays(lxcpath: &Path, dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let dir = canonical_prefix(dir);
+    let is_overlay_of_it = |other: &PathBuf| {
+        let config = layout::config(other).ok();
+        let rootfs = config.and_then(|it| it.get("lxc.rootfs.path").map(Rootfs::parse));
+        rootfs.is_some_and(|it| match it.layers().split_last() {
+            Some((upper, lower)) => {
+                (lower.iter()).any(|layer| canonical_prefix(layer).starts_with(&dir))
+                    && exists(upper)
+                    && !dir.starts_with(canonical_prefix(other))
+            }
+            None => false,
+        })
+    };
+    let names = layout::entries(lxcpath)?;
+    let others = names.iter().map(|name| lxcpath.join(name));
+    Ok(others.filter(is_overlay_of_it).collect())
 }
 
 /// Changes the list of clones of each base of the container in `dir`.

@@ -201,7 +201,8 @@ fn own_storage(rootfs: Option<&Rootfs>) -> Option<Option<Storage>> {
 
 /// Refuses to change files that clones need.
 pub(crate) fn refuse_clones(job: &Job, dir: &Path) -> Result<()> {
-    match dependents::clones(dir).map_err(job.failed("the list of its clones cannot be read"))? {
+    let clones = dependents::clones(job.lxcpath.as_path(), dir);
+    match clones.map_err(job.failed("the list of its clones cannot be read"))? {
         None => Ok(()),
         Some(names) => {
             let detail = format!("clones are snapshots of it: {names}; destroy them first");

@@ -25,7 +25,7 @@ use crate::{trace, worker};
 /// One public call in progress.
 pub(crate) struct Job {
     pub(crate) call: &'static str,
-    lxcpath: LxcPath,
+    pub(crate) lxcpath: LxcPath,
     name: ContainerName,
     begun: Instant,
     deadline: Duration,

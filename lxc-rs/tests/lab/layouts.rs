@@ -25,6 +25,7 @@ fn containers_with_other_layouts_are_copied_and_destroyed_on_a_node() {
         "layouts::inner_a_destroy_marks_the_container_before_its_includes_go",
         "layouts::inner_paths_through_a_linked_lxcpath_are_the_containers_own",
         "layouts::inner_restore_and_destroy_refuse_before_they_change_anything",
+        "layouts::inner_the_base_of_a_hand_written_overlay_is_kept",
         "layouts::inner_a_clone_keeps_its_mounts_and_outlives_its_original",
         "layouts::inner_kept_capabilities_replace_the_dropped_ones_of_the_defaults",
     ];
@@ -346,6 +347,32 @@ fn inner_restore_and_destroy_refuse_before_they_change_anything() {
         );
         umount(target).unwrap();
     }
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_the_base_of_a_hand_written_overlay_is_kept() {
+    let store = store("layered");
+    let base = create(&store, "m1");
+    done(base.snapshot(&SnapshotOptions::new(), LONG));
+    let (lower, upper) = (base.dir().join("rootfs"), store.as_path().join("m2/delta"));
+    write(&lower.join("new"), "kept");
+    fs::create_dir_all(&upper).unwrap();
+    let layers = format!("{}:{}", lower.display(), upper.display());
+    let overlay = naming(&store, "m2", "overlay", Path::new(&layers));
+    let open = || Container::open(&store, "m1").unwrap();
+    for refused in [
+        open().destroy_with_snapshots(LONG).map(drop),
+        open().rename(name("m3"), LONG).map(drop),
+        (base.restore_snapshot("snap0", &RestoreOptions::new(), LONG)).map(drop),
+    ] {
+        let error = refused.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::HasSnapshots);
+        assert!(error.to_string().contains("m2"), "{error}");
+    }
+    done(overlay.destroy(LONG));
+    assert_eq!(read(&lower.join("new")), "kept");
+    done(base.destroy_with_snapshots(LONG));
 }
 
 #[test]
