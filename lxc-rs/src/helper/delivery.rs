@@ -68,7 +68,10 @@ impl Delivery {
     fn listens(&self) -> bool {
         let read = |file| fs::read_to_string(format!("/proc/{}/{file}", self.init));
         // During sigwait(3), the awaited signals do not show as blocked.
-        let waits = || read("wchan").is_ok_and(|function| function.contains("sigtimedwait"));
+        // Only root can read `stack`, and `wchan` names the wrong function on some architectures.
+        let names_wait =
+            |file| read(file).is_ok_and(|functions| functions.contains("sigtimedwait"));
+        let waits = || names_wait("wchan") || names_wait("stack");
         let waited = waits();
         let status = read("status").unwrap_or_default();
         let mask = |field| {

@@ -905,3 +905,17 @@ fn inner_the_seccomp_notify_fd_lets_the_caller_answer_a_system_call() {
     );
     stop(&m1);
 }
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_shutdown_reaches_an_init_that_begins_to_listen_late() {
+    let store = store("late");
+    let m1 = configured(&store, "m1", &[("lxc.init.cmd", "/late")]);
+    let wrapper = m1.dir().join("rootfs/late");
+    let script = "#!/bin/sh\n/bin/busybox sleep 1\nexec /sbin/init\n";
+    fs::write(&wrapper, script).unwrap();
+    fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).unwrap();
+    start(&m1);
+    done(m1.shutdown(LONG));
+    done(m1.destroy(LONG));
+}

@@ -56,6 +56,7 @@ const INNER: &[&str] = &[
     "deadlines::inner_every_call_returns_by_its_deadline_while_the_monitor_hangs",
     "spellings::inner_a_container_reached_by_symlink_or_bind_mount_starts_only_once",
     "inner_shutdown_has_an_unknown_outcome_if_init_ignores_the_halt_signal",
+    "live::inner_shutdown_reaches_an_init_that_begins_to_listen_late",
     "inner_the_store_can_be_unmounted_right_after_a_stop",
     "inner_a_configured_log_file_is_written_and_errors_keep_their_causes",
     "inner_an_unprivileged_user_cannot_open_or_start_roots_container",
