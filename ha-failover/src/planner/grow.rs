@@ -125,7 +125,8 @@ impl Planner<'_> {
                     volume: number,
                     device: conf.device.clone(),
                 },
-                self.resource.deadlines.drbd,
+                // The request also waits for the peer's answer.
+                self.resource.deadlines.drbd + self.resource.deadlines.connect,
             );
         }
         let is_grow_device_step =

@@ -12,11 +12,11 @@ use node_ops::partitions;
 
 use crate::base::error::chain;
 use crate::base::human;
-use crate::exec::world::{Done, Failure, FailureKind};
-use crate::model::facts::{Disk, PeerFacts, Replication};
+use crate::exec::world::Done;
+use crate::model::facts::Disk;
 use crate::node::Node;
 use crate::node::drbd::outcome;
-use crate::node::step::{Performed, Retry, error, failed, host};
+use crate::node::step::{Performed, error, failed, host};
 use crate::state::guards::GuardEvent;
 
 /// The minimum number of peers that DRBD 9 metadata gets room for. With room for only one peer DRBD
@@ -191,8 +191,6 @@ impl Node {
         })
     }
 
-    /// DRBD 8.4 first grows to the size that the peer last reported, and again when the peer has
-    /// answered. The request does not wait for that answer, which starts the resync of the new space.
     pub(super) fn grow_device(&self, volume: u16, deadline: Duration) -> Performed {
         let used = || -> Performed<u64> {
             let seen = self.observed()?;
@@ -215,58 +213,26 @@ impl Node {
             return Ok(Done::already());
         }
         let operation = self.conf.resize(&self.family()?, volume).map_err(failed)?;
-        let generations = || {
-            let state = self.state_of_drbd().ok()?;
-            let resource = state.resource(&self.resource.name)?;
-            resource
-                .devices
-                .iter()
-                .find(|device| device.volume.0 == u32::from(volume))
-                .map(|device| {
-                    (
-                        device.statistics.current_uuid,
-                        device.statistics.history_uuids.clone(),
-                    )
-                })
-        };
-        let generations_before = generations();
-        let mut retry = Retry::within(deadline);
         outcome(
-            self.run("resized", &operation, retry.left())?,
+            self.run("resized", &operation, deadline)?,
             &operation.to_string(),
         )?;
-        loop {
-            let is_resyncing = |peer: &PeerFacts| {
-                let volume = peer.volumes.get(&volume);
-                volume.is_some_and(|v| v.replication == Replication::SyncSource)
-            };
-            // A resync that has already ended has changed the generations.
-            let has_answered = self.observed()?.peers.values().any(is_resyncing)
-                || generations() != generations_before;
-            let now = used()?;
-            if now > before && (has_answered || offers == Some(now) || retry.left().is_zero()) {
-                return Ok(Done::now().note(format!(
-                    "{} -> {}",
-                    human::bytes(before),
-                    human::bytes(now)
-                )));
-            }
-            if !retry.again(self) {
-                let peer = self.peer();
-                return Err(Failure::new(
-                    FailureKind::Timeout,
-                    format!(
-                        "{}: the size remains {}: the disk of {peer} has no additional space",
-                        self.resource.name,
-                        human::bytes(before)
-                    ),
-                )
-                .remedy(format!(
-                    "enlarge the disk of {peer}, run `failover grow {}` there, then here again",
-                    self.resource.name
-                )));
-            }
+        let now = used()?;
+        if now > before {
+            return Ok(Done::now().note(format!(
+                "{} -> {}",
+                human::bytes(before),
+                human::bytes(now)
+            )));
         }
+        let (name, peer) = (&self.resource.name, self.peer());
+        Err(failed(format!(
+            "{name}: the size remains {}: the disk of {peer} has no additional space",
+            human::bytes(before)
+        ))
+        .remedy(format!(
+            "enlarge the disk of {peer}, run `failover grow {name}` there, then here again"
+        )))
     }
 
     pub(super) fn grow_store(&self, target: &Path) -> Performed {
