@@ -84,14 +84,16 @@ fn errors_name_call_and_object_and_convert_to_io_errors() {
 #[test]
 fn a_rename_that_fails_half_way_may_have_taken_effect() {
     let (dir, m1) = stopped_container();
-    // The fstab is read after the directory was renamed, and this one is too large.
-    let fstab = m1.dir().join("fstab");
-    fs::File::create(&fstab).unwrap().set_len(1 << 30).unwrap();
-    fs::write(
-        m1.config_file(),
-        format!("lxc.mount.fstab = {}\n", fstab.display()),
-    )
-    .unwrap();
+    // Snapshots in their former place are moved after the directory, and their new name is taken.
+    let snapshots = tempfile::Builder::new()
+        .prefix(dir.path().file_name().unwrap())
+        .suffix("snaps")
+        .rand_bytes(0)
+        .tempdir()
+        .unwrap();
+    for taken in ["m1", "m2/snap0"] {
+        fs::create_dir_all(snapshots.path().join(taken)).unwrap();
+    }
     let error = m1.rename("m2".parse().unwrap(), LONG).unwrap_err();
     assert!(error.may_have_taken_effect(), "{error}");
     assert!(dir.path().join("m2").exists());

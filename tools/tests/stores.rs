@@ -161,7 +161,14 @@ fn cold_start(cluster: &Cluster, first: &str) {
         refused.codes().contains(&"data-may-be-stale".to_owned()),
         "{refused:#?}"
     );
-    reboot(cluster, second);
+    // DRBD can take longer than that to connect when the nodes' attempts cross.
+    cluster.node(second).boot().unwrap();
+    let patient = PLACEMENT.replace(r#"boot = "15s""#, r#"boot = "90s""#);
+    cluster
+        .node(first)
+        .write_file(testkit::PLACEMENT_FILE, patient.as_str(), 0o644)
+        .unwrap();
+    cluster.provision(second, DRBD_CONF, &patient);
     if first == "node1" {
         let standby = cluster.spawn(second, &["boot", "r0"]);
         node1
