@@ -25,7 +25,7 @@ as_root() {
 # and their tests need.
 prepare() {
     command -v cargo >/dev/null ||
-        die "no Rust toolchain here (cargo): install Rust 1.88 or newer, for example with rustup"
+        die "no Rust toolchain here (cargo): install Rust 1.100 or newer, for example with rustup"
 
     local missing=()
     command -v cc >/dev/null || missing+=(gcc libc6-dev)

@@ -23,7 +23,6 @@ rules() {
         '/Command::new\("(drbd|lxc-|btrfs")/ { found() }' '*/src/*.rs' ':!uml-lab' ':!testing/testkit' || failed=1
     forbid 'these macros panic on a closed pipe; use tools::answer or tools::complain' \
         '!tests && /print(ln)?!\(/ { found() }' 'tools/src/*.rs' 'ha-*/src/*.rs' ':!ha-arbiter/src/check*' ':!ha-failover/src/sim*' || failed=1
-    forbid '`if let` in a match guard needs Rust 1.95' '/^ +(_|[A-Z].*\)) if let / { found() }' '*.rs' || failed=1
     forbid '`#[deprecated]` has no effect on a re-export; deprecate a type alias or a function' '
         /^ *pub use / && deprecated { found() }
         !/^ *#\[/ { deprecated = 0 }

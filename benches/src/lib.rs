@@ -26,3 +26,7 @@ pub fn once() -> bool {
     let given = |flag| std::env::args().any(|arg| arg == flag);
     !given("--bench") || given("--test")
 }
+
+// Only the bench `backups` uses it, and a dev-dependency cannot be optional.
+#[cfg(feature = "cluster")]
+use ha_backup as _;

@@ -150,8 +150,8 @@ pub(crate) fn by_uuid(
     let request = Request::List;
     let tree = uapi::UUID_TREE_OBJECTID;
     search_tree(request, fs, tree, key, key, &mut |item| {
-        let words = item.data.chunks_exact(8);
-        ids.extend(words.filter_map(|id| Some(u64::from_le_bytes(id.try_into().ok()?))));
+        let words = item.data.as_chunks().0;
+        ids.extend(words.iter().copied().map(u64::from_le_bytes));
         Some(())
     })?;
     let mut found = Vec::new();

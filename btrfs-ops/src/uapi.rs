@@ -654,7 +654,9 @@ pub(crate) fn space_info(fd: BorrowedFd<'_>) -> Result<Vec<SpaceInfo>, Errno> {
         let rows = usize::try_from(buffer[1]).map_err(|_| Errno::EOVERFLOW)?;
         if rows < slots {
             return Ok(buffer[HEAD..]
-                .chunks_exact(ROW)
+                .as_chunks::<ROW>()
+                .0
+                .iter()
                 .take(rows)
                 .map(|row| SpaceInfo {
                     flags: row[0],

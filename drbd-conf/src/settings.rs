@@ -197,7 +197,7 @@ impl Setting {
 }
 
 /// A text that is usually a short number and then needs no allocation.
-pub(crate) type Written = SmallVec<[u8; 16]>;
+pub(crate) type Written = SmallVec<u8, 16>;
 
 /// A value of an option, checked.
 #[derive(Clone, PartialEq, Eq)]

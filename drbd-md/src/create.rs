@@ -342,7 +342,7 @@ pub(crate) fn fill(
 ) -> Result<()> {
     const AT_ONCE: u64 = 256;
     let mut copies = Buffer::zeroed((count.min(AT_ONCE) * BLOCK) as usize);
-    for b in copies.chunks_exact_mut(BLOCK as usize) {
+    for b in copies.as_chunks_mut::<{ BLOCK as usize }>().0 {
         b.copy_from_slice(block);
     }
     let mut written = Vec::new();

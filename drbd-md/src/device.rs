@@ -1,8 +1,8 @@
 //! The only file that reads and writes devices.
-#![allow(unsafe_code, reason = "ioctl and flock have no safe form in std")]
+#![allow(unsafe_code, reason = "these system calls have no safe form in std")]
 
 use std::cell::Cell;
-use std::fs::{File, OpenOptions};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
@@ -61,8 +61,8 @@ impl Drop for Device {
         if self.locked {
             // Closing the file would be enough if this were the only descriptor. But a child
             // process that another thread has just forked has a copy, and with it the lock, until
-            // it executes its program. SAFETY: flock takes an open descriptor and a number.
-            unsafe { libc::flock(self.file.as_raw_fd(), libc::LOCK_UN) };
+            // it executes its program.
+            let _ = self.file.unlock();
         }
     }
 }
@@ -160,15 +160,12 @@ impl Device {
             block_size(&file).map_err(|e| Error::os(op, path, None, e))?
         } else {
             if write {
-                // SAFETY: flock takes an open descriptor and a number.
-                let rc = unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) };
-                if rc != 0 {
-                    let e = io::Error::last_os_error();
-                    return Err(match e.raw_os_error() {
-                        Some(libc::EWOULDBLOCK) => fail(Cause::InUse(e)),
-                        _ => Error::os(op, path, None, e),
-                    });
-                }
+                file.try_lock().map_err(|e| match e {
+                    TryLockError::WouldBlock => fail(Cause::InUse(io::Error::from_raw_os_error(
+                        libc::EWOULDBLOCK,
+                    ))),
+                    TryLockError::Error(e) => Error::os(op, path, None, e),
+                })?;
             }
             file.metadata()
                 .map_err(|e| Error::os(op, path, None, e))?

@@ -215,10 +215,12 @@ fn bitmap(
         let len = chunk.min((in_use - from).next_multiple_of(512));
         let raw = device.read(layout.bitmap + from, len.next_multiple_of(BLOCK) as usize)?;
         let here: Vec<u32> = raw[..len as usize]
-            .chunks_exact(4)
+            .as_chunks()
+            .0
+            .iter()
             .skip(slot as usize)
             .step_by(peers as usize)
-            .map(|b| u32::from_le_bytes([b[0], b[1], b[2], b[3]]))
+            .map(|b| u32::from_le_bytes(*b))
             .take((words - at) as usize)
             .collect();
         let mut i = 0;

@@ -1,10 +1,8 @@
 //! Plain files: which signatures are found, what is refused, and what is
 //! written.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
-#![allow(unsafe_code, reason = "flock has no safe form in std before 1.89")]
 
 use std::fs;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -289,8 +287,7 @@ fn create_on_a_locked_file_fails_with_in_use() {
     let image = Image::new(64 * MIB);
     let file = fs::File::open(&image.path).unwrap();
     // The lock that this library holds on a plain file while it changes it.
-    // SAFETY: flock takes an open descriptor and a number.
-    assert_eq!(unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX) }, 0);
+    file.lock().unwrap();
     let e = create(&image.target(), &CreateOptions::default()).unwrap_err();
     assert_eq!(e.kind(), ErrorKind::InUse, "{e}");
     // The message does not contain the system's error, so it is the source.

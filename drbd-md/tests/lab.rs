@@ -220,7 +220,7 @@ fn inner_helper_process_writes_as_primary_until_the_node_is_killed() {
     let seed = std::env::var("SEED").unwrap().parse().unwrap();
     let mut random = Random::new(seed);
     let mut block = [0u8; 4096];
-    for n in 0u64.. {
+    for n in 0..=u64::MAX {
         block[..8].copy_from_slice(&n.to_be_bytes());
         // Usually anywhere, often at the very end, in an extent that is not
         // complete.

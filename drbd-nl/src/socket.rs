@@ -315,7 +315,7 @@ impl Batch {
         }; BATCH];
         // SAFETY: zeroes are a valid `mmsghdr`: null pointers and no lengths.
         let mut headers: [libc::mmsghdr; BATCH] = unsafe { std::mem::zeroed() };
-        let rooms = self.space.chunks_exact_mut(ROOM);
+        let rooms = self.space.as_chunks_mut::<ROOM>().0;
         for (((header, part), from), room) in
             headers.iter_mut().zip(&mut parts).zip(&mut from).zip(rooms)
         {

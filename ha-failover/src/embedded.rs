@@ -51,7 +51,7 @@ impl Cluster {
     ///     println!("this is {}", cluster.name());
     ///     Ok(ExitCode::SUCCESS)
     /// }
-    /// # run()?;
+    /// # let _ = run()?;
     /// # Ok::<(), ha_failover::Error>(())
     /// ```
     #[doc(alias = "usermode_helper", alias = "failover serve-peer")]

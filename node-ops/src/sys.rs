@@ -142,7 +142,10 @@ nix::ioctl_read!(
     /// # Safety
     ///
     /// `data` is valid for writes.
-    btrfs_fs_info, 0x94, 31, BtrfsFsInfo
+    btrfs_fs_info,
+    0x94,
+    31,
+    BtrfsFsInfo
 );
 
 /// The UUID of the Btrfs that `fd` is on.
@@ -197,7 +200,10 @@ nix::ioctl_read!(
     /// # Safety
     ///
     /// `data` is valid for writes.
-    wdioc_getsupport, b'W', 0, WatchdogInfo
+    wdioc_getsupport,
+    b'W',
+    0,
+    WatchdogInfo
 );
 nix::ioctl_read!(
     /// `WDIOC_KEEPALIVE`.
@@ -205,7 +211,10 @@ nix::ioctl_read!(
     /// # Safety
     ///
     /// `data` is valid for writes.
-    wdioc_keepalive, b'W', 5, libc::c_int
+    wdioc_keepalive,
+    b'W',
+    5,
+    libc::c_int
 );
 nix::ioctl_readwrite!(
     /// `WDIOC_SETTIMEOUT`.
@@ -213,7 +222,10 @@ nix::ioctl_readwrite!(
     /// # Safety
     ///
     /// `data` is valid for reads and writes.
-    wdioc_settimeout, b'W', 6, libc::c_int
+    wdioc_settimeout,
+    b'W',
+    6,
+    libc::c_int
 );
 nix::ioctl_read!(
     /// `WDIOC_GETTIMEOUT`.
@@ -221,7 +233,10 @@ nix::ioctl_read!(
     /// # Safety
     ///
     /// `data` is valid for writes.
-    wdioc_gettimeout, b'W', 7, libc::c_int
+    wdioc_gettimeout,
+    b'W',
+    7,
+    libc::c_int
 );
 
 nix::ioctl_readwrite!(
@@ -230,7 +245,10 @@ nix::ioctl_readwrite!(
     /// # Safety
     ///
     /// `data` is valid for reads and writes.
-    wdioc_setpretimeout, b'W', 8, libc::c_int
+    wdioc_setpretimeout,
+    b'W',
+    8,
+    libc::c_int
 );
 nix::ioctl_read!(
     /// `WDIOC_GETPRETIMEOUT`.
@@ -238,7 +256,10 @@ nix::ioctl_read!(
     /// # Safety
     ///
     /// `data` is valid for writes.
-    wdioc_getpretimeout, b'W', 9, libc::c_int
+    wdioc_getpretimeout,
+    b'W',
+    9,
+    libc::c_int
 );
 
 /// In seconds.
@@ -301,7 +322,9 @@ nix::ioctl_none!(
     /// # Safety
     ///
     /// No safety condition: the request takes no argument.
-    blkrrpart, 0x12, 95
+    blkrrpart,
+    0x12,
+    95
 );
 
 /// Makes the kernel read a disk's partition table again.
@@ -340,7 +363,9 @@ nix::ioctl_write_ptr_bad!(
     ///
     /// `data` and what its own `data` points to are valid for reads, and
     /// `size` is that of the latter.
-    blkpg, request_code_none!(0x12, 105), BlkpgArgument
+    blkpg,
+    request_code_none!(0x12, 105),
+    BlkpgArgument
 );
 
 /// Tells the kernel the new length of a partition, which may be in use. Its start must be

@@ -188,8 +188,7 @@ pub(crate) fn walk(
             other => other.map(|()| false)?,
         };
         let count = bytes(&rows)[4088].into();
-        for row in rows[1..].chunks_exact(2).take(count) {
-            let (id, directory) = (row[0], row[1]);
+        for &[id, directory] in rows[1..].as_chunks().0.iter().take(count) {
             let mut argument = [0; 512];
             (argument[0], argument[1]) = (directory, id);
             ioctl(fd, INO_LOOKUP_USER, &mut argument)?;

@@ -245,7 +245,7 @@ pub(super) fn address(w: &mut Words<'_, '_>) -> Checked<Address> {
 
 /// The statements that were already seen in a block and may appear only once.
 #[derive(Default)]
-pub(super) struct Seen(SmallVec<[&'static str; 8]>);
+pub(super) struct Seen(SmallVec<&'static str, 8>);
 
 impl Seen {
     pub(super) fn once(&mut self, what: &'static str, span: Span) -> Checked<()> {

@@ -232,8 +232,10 @@ impl<'a, E: Endian> Message<'a, E> {
                 nr::HISTORY_UUIDS => {
                     s.history_uuids = attr
                         .payload
-                        .chunks_exact(8)
-                        .filter_map(|chunk| chunk.try_into().ok())
+                        .as_chunks()
+                        .0
+                        .iter()
+                        .copied()
                         .filter_map(|bytes| Uuid::from_wire(E::u64(bytes)))
                         .collect();
                 }
@@ -546,8 +548,10 @@ impl<'a, E: Endian> Message<'a, E> {
                 nr::UUIDS => {
                     event.uuids = attr
                         .payload
-                        .chunks_exact(8)
-                        .filter_map(|chunk| chunk.try_into().ok())
+                        .as_chunks()
+                        .0
+                        .iter()
+                        .copied()
                         .map(E::u64)
                         .collect();
                 }

@@ -107,7 +107,7 @@ impl fmt::Debug for Uuid {
 /// [`Text::as_bytes`] gives the original bytes. It serializes as it is
 /// displayed, so only UTF-8 without control characters round-trips.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Text(SmallVec<[u8; SHORT]>);
+pub struct Text(SmallVec<u8, SHORT>);
 
 /// Names of up to this many bytes need no allocation; nearly all are shorter.
 const SHORT: usize = 24;
@@ -116,7 +116,7 @@ impl Text {
     /// The bytes as they are.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Self {
-        Self(SmallVec::from_slice(bytes))
+        Self(SmallVec::from(bytes))
     }
 
     /// The bytes.

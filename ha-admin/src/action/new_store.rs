@@ -50,8 +50,7 @@ impl Zero {
                     ZeroProgress::Reached { offset, size } => {
                         open.push((node, device, offset));
                         // The first round is too short to show the speed.
-                        let total =
-                            Some(projected(started.elapsed(), offset, size)).filter(|_| round > 0);
+                        let total = (round > 0).then(|| projected(started.elapsed(), offset, size));
                         total.filter(|total| *total > self.within).map(|total| {
                             format!(
                                 "{} would take {} to zero itself",

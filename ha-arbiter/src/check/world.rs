@@ -200,7 +200,7 @@ impl Host {
         let (me, current_nodes) = (self.agent.me, last_record.record.current);
         let with_current_nodes = |mut swap: Swap, current_nodes: Nodes| {
             swap.record.current = current_nodes;
-            Some(swap).filter(|_| !current_nodes.is_empty())
+            (!current_nodes.is_empty()).then_some(swap)
         };
         let old_release_request = match request {
             Request::Acquire(_) if !current_nodes.contains(me) && !self.is_primary => None,

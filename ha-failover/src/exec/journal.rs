@@ -149,7 +149,7 @@ impl Journal {
             .map_err(|e| Error::host(ErrorKind::State, e))?;
         let close = |file: &mut File| -> io::Result<()> {
             let len = file.metadata()?.len();
-            let mut last = [b'\n'];
+            let mut last = *b"\n";
             if len > 0 {
                 file.seek(SeekFrom::Start(len - 1))?;
                 file.read_exact(&mut last)?;

@@ -93,7 +93,7 @@ impl Source {
         }) = &mut self.link
         {
             serve(listener.as_ref(), clients);
-            for message in messages.chunks_exact(RECORD) {
+            for message in messages.as_chunks::<RECORD>().0 {
                 // A client that does not accept the message is disconnected.
                 clients.retain_mut(|client| {
                     without_sigpipe(|| client.write(message)).is_ok_and(|written| written == RECORD)
@@ -103,8 +103,10 @@ impl Source {
         if ended {
             self.link = None;
         }
-        let messages = messages.chunks_exact(RECORD);
-        messages.filter_map(Record::parse).collect()
+        let messages = messages.as_chunks::<RECORD>().0.iter();
+        messages
+            .filter_map(|message| Record::parse(message))
+            .collect()
     }
 }
 

@@ -343,7 +343,7 @@ fn inner_creates_clones_and_restores_until_the_power_cut() {
     let store = mounted_store("power");
     let mut m1 = Container::open(&store, "m1").unwrap();
     println!("begins");
-    for round in 0.. {
+    for round in 0..=u32::MAX {
         let m2 = create(&store, "m2");
         m2.destroy(LONG).unwrap().done().unwrap();
         let m3 = m1.clone_to(name("m3"), &CloneOptions::new(), LONG);

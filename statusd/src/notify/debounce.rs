@@ -191,7 +191,7 @@ impl Tracker {
         };
         // The state after a move is among its findings. It follows by itself if it lasts.
         let is_deferred = events == [Event::Moved] && event != Event::Healthy;
-        self.reported = Some(self.state.clone()).filter(|_| !is_deferred);
+        self.reported = (!is_deferred).then(|| self.state.clone());
         self.reported_faults = self.faults.keys().cloned().collect();
         self.reported_at
             .extend(events.iter().map(|event| (*event, now)));

@@ -75,7 +75,7 @@ impl Tree {
             self.rng.shuffle(&mut order);
             order.iter().for_each(|add| add(self));
         }
-        self.script.drain(..).collect::<Vec<_>>().join("\n")
+        std::mem::take(&mut self.script).join("\n")
     }
 
     /// A script that overwrites, punches and deletes files.
@@ -87,7 +87,7 @@ impl Tree {
                 .path;
             self.script.push(format!("{command} '{file}'"));
         }
-        self.script.drain(..).collect::<Vec<_>>().join("\n")
+        std::mem::take(&mut self.script).join("\n")
     }
 
     /// A script that makes some files immutable and some subvolumes read-only. Those get no further entries.

@@ -125,7 +125,7 @@ fn attributes(file: &File, first_id: u32) -> io::Result<BTreeMap<String, Vec<u8>
 
 /// An ACL is a version and entries of a tag, permissions and an ID, which is -1 unless the entry is a named one.
 fn unshift_acl(acl: &mut [u8], first_id: u32) -> &[u8] {
-    for entry in acl[4..].chunks_exact_mut(8) {
+    for entry in acl[4..].as_chunks_mut::<8>().0 {
         let id = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
         if id != u32::MAX {
             entry[4..].copy_from_slice(&id.wrapping_sub(first_id).to_le_bytes());
