@@ -11,7 +11,8 @@ use serde::de::IgnoredAny;
 /// The output of an example, which must succeed.
 fn run(name: &str) -> String {
     let this = std::env::current_exe().unwrap();
-    let program = this.parent().unwrap().with_file_name("examples").join(name);
+    // A test is in <profile>/build/<package>/<hash>/out.
+    let program = this.ancestors().nth(5).unwrap().join("examples").join(name);
     assert!(program.exists(), "run `cargo build --example {name}`");
     let output = Command::new(program).output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);

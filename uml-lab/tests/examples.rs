@@ -6,7 +6,8 @@ use std::process::Command;
 /// Runs an example that was built with this test, and returns its output.
 fn run(name: &str, args: &[&str]) -> String {
     let test = std::env::current_exe().unwrap();
-    let program = test.ancestors().nth(2).unwrap().join("examples").join(name);
+    // A test is in <profile>/build/<package>/<hash>/out.
+    let program = test.ancestors().nth(5).unwrap().join("examples").join(name);
     let output = Command::new(program).args(args).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);

@@ -213,8 +213,8 @@ fn deep_container_tests_pass_with_liblxc_6_of_debian_13() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let tree = debian_13(dir.path());
     let exe = std::env::current_exe().unwrap();
-    // Tests are in a directory of their own beside the examples.
-    let programs = exe.ancestors().nth(2).unwrap();
+    // A test is in <profile>/build/<package>/<hash>/out.
+    let programs = exe.ancestors().nth(5).unwrap();
     let lab = Lab::builder()
         .name("lxc-rs-13")
         .node("node1", |node| {

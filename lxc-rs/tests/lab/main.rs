@@ -123,9 +123,10 @@ fn inner_the_readme_example_starts_a_confined_container() {
         fs::set_permissions(image.join("sbin/init"), executable).unwrap();
     }
     let test = std::env::current_exe().unwrap();
+    // A test is in <profile>/build/<package>/<hash>/out.
     let example = test
         .ancestors()
-        .nth(2)
+        .nth(5)
         .unwrap()
         .join("examples/first_container");
     let said = oracle(example.to_str().unwrap(), &[]);
