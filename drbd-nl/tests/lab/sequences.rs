@@ -237,6 +237,13 @@ fn inner_the_known_sequences_pass() {
             On(0, Attach),
         ],
         &[On(1, Detach), On(1, Detach), On(0, Verify), LINK],
+        &[
+            On(0, Secondary),
+            Step::Unlink,
+            On(1, Outdate),
+            On(0, Outdate),
+            LINK,
+        ],
     ] {
         play([12, 8], &[&start[..], rest].concat());
     }

@@ -113,6 +113,13 @@ impl Cluster {
                     DiskState::UpToDate => self.make_equal(at, peer, name, volume),
                     _ => {}
                 },
+                // DRBD 8.4 has no Outdated disk on an established connection.
+                Some(Relation::Same)
+                    if [ours, theirs] == [DiskState::Outdated; 2]
+                        && self.nodes[at].voice.dialect == crate::Dialect::V84 =>
+                {
+                    self.set_disk_state(at, name, volume, DiskState::UpToDate);
+                }
                 _ => {}
             }
         }
