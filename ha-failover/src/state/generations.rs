@@ -49,9 +49,8 @@ impl PeerGeneration {
     /// Whether a replica that has arrived like this has transactions that this node lacks, because this
     /// node has started from an image. A crashed Primary can be ahead by the superblock that was in flight.
     pub(crate) fn is_passed_by(self, arrival: Arrival) -> bool {
-        let in_flight = 1 + u64::from(arrival.has_stayed_attached);
         self.alone_since
-            .is_some_and(|since| since.saturating_add(in_flight) < arrival.generation)
+            .is_some_and(|since| since.saturating_add(1) < arrival.generation)
     }
 }
 
@@ -252,10 +251,9 @@ mod tests {
 
     #[test]
     fn only_a_replica_beyond_the_superblock_in_flight_has_passed_a_node_that_started_alone() {
-        let is_passed_by = |alone_since, generation, has_stayed_attached| {
+        let is_passed_by = |alone_since, generation| {
             let arrival = Arrival {
                 generation,
-                has_stayed_attached,
                 ..Arrival::default()
             };
             PeerGeneration {
@@ -264,8 +262,8 @@ mod tests {
             }
             .is_passed_by(arrival)
         };
-        assert!(is_passed_by(Some(7), 9, false) && is_passed_by(Some(7), 10, true));
-        assert!(!is_passed_by(Some(7), 8, false) && !is_passed_by(Some(7), 9, true));
-        assert!(!is_passed_by(None, 99, false));
+        assert!(is_passed_by(Some(7), 9));
+        assert!(!is_passed_by(Some(7), 8));
+        assert!(!is_passed_by(None, 99));
     }
 }

@@ -184,9 +184,8 @@ impl Exchange {
         let Some((records, generation)) = evidence.generations.zip(evidence.generation()) else {
             return true;
         };
-        // A disk that has stayed attached may only have missed the superblock that was in flight
-        // when the link failed. After an attach, the exact generation is recorded already.
-        let _ = records.record_arrival(generation.saturating_add(1), true);
+        // After an attach, the generation is recorded already.
+        let _ = records.record_arrival(generation, true);
         if evidence.is_given_up() {
             return true;
         }

@@ -42,16 +42,17 @@ impl Node {
         });
     }
 
-    /// Has the detached disk of a standby beside the active node copied in full: nothing shows how far
-    /// the disk got, or what has happened to it since.
+    /// Has the detached disk of a standby compared. Beside the active node it is copied in full: nothing
+    /// shows how far the disk got, or what has happened to it since.
     pub(in crate::node) fn distrust_detached_disk(&self) {
-        let is_beside_active = (self.observed())
-            .is_ok_and(|drbd| drbd.primary_peer().is_some() && relies_on_peer(&drbd));
-        if let Some(generation) = is_beside_active.then(|| self.generation()).flatten() {
+        let standby = self.observed().ok();
+        if let Some(drbd) = standby.filter(|it| it.role != Role::Primary && relies_on_peer(it))
+            && let Some(generation) = self.generation()
+        {
             let records = self.generations();
             let _ = self.tidy(|| {
                 records.record_arrival(generation, false)?;
-                records.update_arrival(|arrival| arrival.is_older = true)
+                records.update_arrival(|it| it.is_older |= drbd.primary_peer().is_some())
             });
         }
     }

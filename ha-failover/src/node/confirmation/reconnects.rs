@@ -5,11 +5,14 @@
 //! returns in that way. A detached helper therefore watches DRBD, and is reverted with the VM.
 
 use std::time::Duration;
+use std::{env, fs, mem};
 
 use super::testimony::Evidence;
 use super::{CONFIRM, spawn_detached};
 use crate::model::facts::{Disk, Drbd, Replication, Role};
 use crate::node::Node;
+use crate::node::timed_call::OPERATION_DUMP_TIMEOUT;
+use crate::state::generations::Generations;
 use crate::state::running::PidFile;
 
 /// Comes before the name of the resource that the detached helper is to watch.
@@ -25,7 +28,9 @@ impl Node {
             && self.resource.has_data(&self.name)
             && !PidFile::of_reconnect_watch(name).is_running()
             && self.needs_confirmation(drbd)
+            && shares_mounts_with_init()
         {
+            let _ = self.tidy(|| self.generations().publish(name));
             // The next status tries again.
             let _ = self.tidy(|| spawn_detached(&self.helper, CONFIRM, &format!("{WATCH}{name}")));
         }
@@ -36,14 +41,29 @@ impl Node {
     }
 }
 
-/// Records each return of this standby without a resync as an arrival, and has a lost disk copied in
-/// full. It ends with the resource or with manual mode.
+/// A process in another mount namespace would keep its copy of the store's mount.
+fn shares_mounts_with_init() -> bool {
+    let namespace = |process| fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
+    namespace("self") == namespace("1")
+}
+
+/// Records each return of this standby or its disk without a resync as an arrival, and has a lost disk
+/// copied in full. It ends with the resource or with manual mode, but needs no readable placement.
 pub(super) fn watch(name: &str, open: impl Fn() -> Option<Node>) -> Option<()> {
-    let mut watcher = drbd_nl::Drbd::open().ok()?.watch().ok()?;
+    // After an upgrade, the kernel reports the path of this program as deleted.
+    let helper = env::current_exe().ok()?;
+    let kernel = drbd_nl::Drbd::open().ok()?;
+    let mut watcher = kernel.watch().ok()?;
+    let records = Generations::find(name)?;
+    // The events of DRBD 8.4 do not name the backing device.
+    let generation = || {
+        let state = kernel.snapshot(OPERATION_DUMP_TIMEOUT).ok()?;
+        Evidence::new(state.resource(name)?, Some(&records)).generation()
+    };
     let file = PidFile::of_reconnect_watch(name);
     file.claim().ok()?;
-    let node = || open().filter(Node::is_manual);
-    let (mut was_current, mut left_with) = (false, None);
+    // The peer may have left before this process began.
+    let (mut was_current, mut left_with, mut was_detached) = (true, None, false);
     while file.is_own() {
         let drbd = Evidence::new(watcher.state().resource(name)?, None).drbd;
         let mut volumes = drbd.copies().flat_map(|(_, peer)| peer.volumes.values());
@@ -51,22 +71,28 @@ pub(super) fn watch(name: &str, open: impl Fn() -> Option<Node>) -> Option<()> {
             volumes.any(|it| it.exchanging_bitmaps || it.replication == Replication::SyncSource);
         if drbd.role == Role::Primary || resyncs || !drbd.all_disks(Disk::UpToDate) {
             left_with = None;
-            if drbd.all_disks(Disk::Diskless) && std::mem::take(&mut was_current) {
-                node()?.distrust_detached_disk();
-            }
             was_current &= drbd.role != Role::Primary && drbd.connected();
+            was_detached &= drbd.role != Role::Primary && !resyncs;
+            if drbd.all_disks(Disk::Diskless) && mem::take(&mut was_current) {
+                was_detached = true;
+                if let Some(node) = open().filter(Node::is_manual) {
+                    node.distrust_detached_disk();
+                }
+            }
         } else if drbd.is_current() {
             was_current = true;
-            if let Some(generation) = left_with.take() {
-                let node = node()?;
-                // It may only have missed the superblock that was in flight.
-                let generation = u64::saturating_add(generation, 1);
-                if node.generations().record_arrival(generation, true).is_ok() {
-                    node.start_exchange();
+            let is_reattached = mem::take(&mut was_detached);
+            let attached_with = || is_reattached.then(generation)?;
+            if let Some(generation) = left_with.take().or_else(attached_with) {
+                if open().is_some_and(|node| !node.is_manual()) {
+                    break;
+                }
+                if records.record_arrival(generation, !is_reattached).is_ok() {
+                    let _ = spawn_detached(&helper, CONFIRM, name);
                 }
             }
         } else if was_current && !drbd.connected() {
-            (was_current, left_with) = (false, node()?.generation());
+            (was_current, left_with) = (false, generation());
         }
         watcher.next_update(POLL).ok()?;
     }
