@@ -18,8 +18,6 @@ pub(crate) fn belongs_to(files: &Path, dir: &Path) -> bool {
     if dir.starts_with(&files) || files.starts_with(&dir) {
         return !dir.starts_with(&files);
     }
-    let rootfs_of =
-        |other: &Path| Rootfs::of_items(&layout::config(other).ok()?.expanded(Path::new("/")));
     let overlaps = |layer: &Path| {
         let layer = canonical_prefix(layer);
         layer.starts_with(&files) || files.starts_with(&layer) && layer.parent().is_some()
@@ -28,11 +26,18 @@ pub(crate) fn belongs_to(files: &Path, dir: &Path) -> bool {
         let other = canonical_prefix(&lxcpath.join(name));
         other != dir && rootfs_of(&other).is_some_and(|it| it.layers().into_iter().any(overlaps))
     };
-    !files
-        .ancestors()
-        .skip(1)
-        .any(|above| rootfs_of(above).is_some())
+    container_around(&files).is_none()
         && layout::containers(lxcpath).is_ok_and(|names| !names.iter().any(is_used_by))
+}
+
+/// The root file system of the container or snapshot in `dir`.
+pub(crate) fn rootfs_of(dir: &Path) -> Option<Rootfs> {
+    Rootfs::of_items(&layout::config(dir).ok()?.expanded(Path::new("/")))
+}
+
+/// The nearest directory above a canonical path that is a container's or a snapshot's.
+pub(crate) fn container_around(path: &Path) -> Option<&Path> {
+    (path.ancestors().skip(1)).find(|above| rootfs_of(above).is_some())
 }
 
 /// A deletion would stop halfway at a mount point, and would empty a directory that is mounted elsewhere.

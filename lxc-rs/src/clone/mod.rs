@@ -17,8 +17,9 @@ use crate::container::Container;
 use crate::error::{ErrorKind, Result};
 use crate::hooks::Cloned;
 use crate::job::{Job, Needs};
+use crate::ownership::container_around;
 use crate::partial::claim::Claim;
-use crate::path::{ContainerName, LxcPath};
+use crate::path::{ContainerName, LxcPath, canonical_prefix};
 use crate::state::Outcome;
 use crate::storage::{Storage, file_system};
 use crate::{copied, dependents, files};
@@ -205,11 +206,18 @@ impl Container {
 
     /// Protects the lower directory of an overlay. For a snapshot, its container does that.
     fn record_bases(&self, dir: &Path, plan: &Plan, purpose: &Purpose) -> io::Result<()> {
-        let bases = match (&plan.source, &plan.target) {
+        let mut bases = match (&plan.source, &plan.target) {
             (Storage::Overlay { .. }, _) => dependents::bases(&self.dir())?,
             (_, Storage::Overlay { .. }) => vec![self.dir()],
             _ => return Ok(()),
         };
+        // No record names the original if it has its own lower directory, as after `lxc-create -B overlay`.
+        if let (Storage::Overlay { lower, .. }, Purpose::Clone { .. }) = (&plan.source, purpose)
+            && let Some(holder) = container_around(&canonical_prefix(lower))
+            && !bases.iter().any(|base| canonical_prefix(base) == holder)
+        {
+            bases.push(holder.to_owned());
+        }
         dependents::set_bases(dir, &bases)?;
         match purpose {
             Purpose::Clone { .. } => dependents::update(dir, |clones| clones.push(dir.to_owned())),
