@@ -11,12 +11,14 @@ use crate::config_file::ConfigFile;
 use crate::container::Container;
 use crate::error::{Error, ErrorKind, Result};
 use crate::files::exists;
+use crate::include::Expanded;
 use crate::job::{Job, Needs};
 use crate::ownership::{belongs_to, refuse_mounts};
 use crate::partial::claim::{Claim, Found};
 use crate::partial::marker::MARKER;
 use crate::path::{ContainerName, LxcPath, canonical_prefix};
-use crate::rootfs::Rootfs;
+use crate::paths_in_text::named_below;
+use crate::rootfs::{MANAGED, Rootfs};
 use crate::state::Outcome;
 use crate::storage::{self, Storage};
 use crate::wire::{Edit, Verb};
@@ -137,9 +139,7 @@ impl Container {
     fn destroy_all(&self, job: &Job) -> Result<()> {
         let (dir, rootfs) = (self.dir(), self.rootfs()?);
         refuse_clones(job, &dir)?;
-        let managed = self
-            .config_item("lxc.rootfs.managed")?
-            .is_none_or(|it| it != "0");
+        let managed = self.config_item(MANAGED)?.is_none_or(|it| it != "0");
         let place = (self.lxcpath(), self.name());
         let Some(storage) = own_storage(rootfs.as_ref()) else {
             self.delete_all_snapshots(job)?;
@@ -157,18 +157,26 @@ impl Container {
         }
         job.begin_change()?;
         // A full file system may have no room for the marker, and must not prevent the deletion.
-        let _marker = (self.needs_files_beside_config())
+        let marker = (self.needs_files_beside_config())
             .then(|| Claim::lock(self.lxcpath(), self.name(), true));
+        if let Some(Ok(Found::Leftover(_))) = &marker {
+            // Without its includes, the configuration could make a discard delete a root file system that was to be kept.
+            storage::remove(&self.config_file())
+                .map_err(job.failed("its configuration cannot be deleted"))?;
+        }
         remove_dir(job, &self.dir())
     }
 
     /// Whether it could not be opened or destroyed with only its configuration left.
     fn needs_files_beside_config(&self) -> bool {
-        let dir = canonical_prefix(&self.dir());
-        ConfigFile::read(self.config_file()).is_ok_and(|config| {
-            let mut named = (config.list("lxc.include")).chain(config.list("lxc.hook.destroy"));
-            named.any(|path| canonical_prefix(Path::new(path)).starts_with(&dir))
-        })
+        let dir = self.dir();
+        let needs_file = |item: &Expanded| {
+            ["lxc.include", "lxc.hook.destroy"].contains(&&*item.key)
+                && (canonical_prefix(Path::new(&item.value)).starts_with(canonical_prefix(&dir))
+                    || !named_below(&item.to_line(), &dir).is_empty())
+        };
+        ConfigFile::read(self.config_file())
+            .is_ok_and(|config| config.expanded(Path::new("/")).iter().any(needs_file))
     }
 }
 
@@ -181,8 +189,9 @@ impl Claim {
             return remove(job, &dir, None);
         };
         let rootfs = Rootfs::of_items(&config.expanded(Path::new("/")));
+        let managed = config.effective(MANAGED).is_none_or(|it| it != "0");
         match own_storage(rootfs.as_ref()) {
-            Some(storage) => remove(job, &dir, storage),
+            Some(storage) => remove(job, &dir, storage.filter(|_| managed)),
             None => {
                 let key = b"lxc.hook.destroy".to_vec();
                 by_liblxc(job, place, vec![Edit::Clear { key }], rootfs.as_ref())

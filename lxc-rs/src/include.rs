@@ -31,6 +31,13 @@ pub struct Expanded {
     pub value: OsString,
 }
 
+impl Expanded {
+    /// The item as a line of a configuration.
+    pub(crate) fn to_line(&self) -> Vec<u8> {
+        [self.key.as_bytes(), b" = ", self.value.as_bytes()].concat()
+    }
+}
+
 /// What takes the place of an included path, see [`ConfigFile::expanded_with`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Substitute {

@@ -79,6 +79,13 @@ pub(crate) fn paths_below(text: &[u8], dir: &Path) -> Vec<Range<usize>> {
     occurrences(text, dir).into_iter().map(whole).collect()
 }
 
+/// The paths below `dir` that a line of a configuration or an fstab names, under any spelling of `dir`.
+pub(crate) fn named_below(line: &[u8], dir: &Path) -> Vec<PathBuf> {
+    let line = respell(line, dir);
+    let paths = paths_below(&line, &spelled_in(&line, dir)).into_iter();
+    paths.map(|at| unescape(&line[at])).collect()
+}
+
 /// What surrounds a path in a configuration.
 const SEPARATORS: &[u8] = b" \t\r\n:,\"'";
 

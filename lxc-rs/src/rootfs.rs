@@ -17,6 +17,9 @@ use crate::include::Expanded;
 /// (`BTRFS_FIRST_FREE_OBJECTID`, btrfs_tree.h).
 const SUBVOLUME_ROOT: u64 = 256;
 
+/// The key whose value 0 says that the root file system outlives its container.
+pub(crate) const MANAGED: &str = "lxc.rootfs.managed";
+
 /// The value of `lxc.rootfs.path`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]

@@ -20,14 +20,13 @@ use crate::job::{Job, Needs};
 use crate::ownership::container_around;
 use crate::partial::claim::Claim;
 use crate::path::{ContainerName, LxcPath, canonical_prefix};
+use crate::rootfs::MANAGED;
 use crate::state::Outcome;
 use crate::storage::{Storage, file_system};
 use crate::{copied, dependents, files};
 
 use named_files::Adoption;
 pub use options::CloneOptions;
-
-const MANAGED: &str = "lxc.rootfs.managed";
 
 /// What a copy is for.
 pub(crate) enum Purpose {

@@ -20,7 +20,8 @@ use crate::state::{Outcome, Unknown};
 pub use self::marker::{Partial, find};
 
 /// Removes what an interrupted creation or clone left: configuration, root file system,
-/// directory. Without a `partial` file, it removes only an empty directory.
+/// directory. Without a `partial` file, it removes only an empty directory. It keeps a root file system that
+/// [`Container::destroy`](crate::Container::destroy) would keep.
 ///
 /// # Errors
 ///

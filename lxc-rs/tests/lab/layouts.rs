@@ -274,7 +274,7 @@ fn inner_a_destroy_marks_the_container_before_its_includes_go() {
     let names = Vec::from_iter(events.filter_map(|event| event.name));
     assert_eq!(
         names,
-        ["rootfs", "partial", "own.conf", "config", "partial"]
+        ["rootfs", "partial", "config", "own.conf", "partial"]
     );
 }
 
