@@ -13,7 +13,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::files::exists;
 use crate::include::Expanded;
 use crate::job::{Job, Needs};
-use crate::ownership::{belongs_to, refuse_mounts};
+use crate::ownership::{belongs_to, refuse_mount_points, refuse_mounts};
 use crate::partial::claim::{Claim, Found};
 use crate::partial::marker::MARKER;
 use crate::path::{ContainerName, LxcPath, canonical_prefix};
@@ -142,8 +142,13 @@ impl Container {
         let managed = self.config_item(MANAGED)?.is_none_or(|it| it != "0");
         let place = (self.lxcpath(), self.name());
         let Some(storage) = own_storage(rootfs.as_ref()) else {
+            let edits = [
+                self.edits.clone(),
+                confine_liblxc(job, &dir, rootfs.as_ref())?,
+            ]
+            .concat();
             self.delete_all_snapshots(job)?;
-            return by_liblxc(job, place, self.edits.clone(), rootfs.as_ref());
+            return by_liblxc(job, place, edits, rootfs.as_ref());
         };
         if !managed && storage.as_ref().is_some_and(|it| is_inside(it, &dir)) {
             let detail = "its root file system is in its directory, but lxc.rootfs.managed is 0: move it, or remove that line";
@@ -194,7 +199,9 @@ impl Claim {
             Some(storage) => remove(job, &dir, storage.filter(|_| managed)),
             None => {
                 let key = b"lxc.hook.destroy".to_vec();
-                by_liblxc(job, place, vec![Edit::Clear { key }], rootfs.as_ref())
+                let mut edits = confine_liblxc(job, &dir, rootfs.as_ref())?;
+                edits.push(Edit::Clear { key });
+                by_liblxc(job, place, edits, rootfs.as_ref())
             }
         }
     }
@@ -220,19 +227,30 @@ pub(crate) fn refuse_clones(job: &Job, dir: &Path) -> Result<()> {
     }
 }
 
+/// The edits with which liblxc deletes only the files of the container in `dir`, unless a mount prevents that.
+fn confine_liblxc(job: &Job, dir: &Path, rootfs: Option<&Rootfs>) -> Result<Vec<Edit>> {
+    let files = rootfs.and_then(|rootfs| rootfs.layers().pop());
+    // liblxc fails if the root file system is gone.
+    let is_gone = |path: &Path| canonical_prefix(path).starts_with(dir) && !exists(path);
+    let own = files.filter(|path| belongs_to(path, dir) && !is_gone(path));
+    let checked = own
+        .into_iter()
+        .chain([dir])
+        .try_for_each(refuse_mount_points);
+    checked.map_err(job.failed("it cannot be deleted"))?;
+    let key = b"lxc.rootfs.path".to_vec();
+    Ok(Vec::from_iter(
+        (own != files).then_some(Edit::Clear { key }),
+    ))
+}
+
 fn by_liblxc(
     job: &Job,
     (lxcpath, name): (&LxcPath, &ContainerName),
-    mut edits: Vec<Edit>,
+    edits: Vec<Edit>,
     rootfs: Option<&Rootfs>,
 ) -> Result<()> {
     let dir = lxcpath.container_dir(name);
-    let own = rootfs.and_then(|rootfs| rootfs.layers().pop());
-    // liblxc fails if the root file system is gone.
-    if own.is_some_and(|path| canonical_prefix(path).starts_with(&dir) && !exists(path)) {
-        let key = b"lxc.rootfs.path".to_vec();
-        edits.push(Edit::Clear { key });
-    }
     job.begin_change()?;
     let explain = |mut error: Error| {
         if error.kind() != ErrorKind::Refused

@@ -40,17 +40,23 @@ pub(crate) fn container_around(path: &Path) -> Option<&Path> {
     (path.ancestors().skip(1)).find(|above| rootfs_of(above).is_some())
 }
 
-/// A deletion would stop halfway at a mount point, and would empty a directory that is mounted elsewhere.
-pub(crate) fn refuse_mounts(dir: &Path) -> io::Result<()> {
-    let dir = canonical_prefix(dir);
-    let busy = |text| Err(io::Error::new(io::ErrorKind::ResourceBusy, text));
-    if let Some(point) = mount_table::mount_points()?
-        .iter()
-        .find(|it| it.starts_with(&dir))
-    {
-        return busy(format!("unmount {} first", point.display()));
+fn busy(text: String) -> io::Result<()> {
+    Err(io::Error::new(io::ErrorKind::ResourceBusy, text))
+}
+
+/// At a mount point, this crate's deletion would stop halfway, and liblxc's would empty what is mounted there.
+pub(crate) fn refuse_mount_points(dir: &Path) -> io::Result<()> {
+    let (dir, points) = (canonical_prefix(dir), mount_table::mount_points()?);
+    match points.iter().find(|point| point.starts_with(&dir)) {
+        Some(point) => busy(format!("unmount {} first", point.display())),
+        None => Ok(()),
     }
-    match File::open(&dir).map(btrfs_ops::mounts_below) {
+}
+
+/// Refuses mount points in `dir`, and mounts of its directories elsewhere, which a deletion would empty.
+pub(crate) fn refuse_mounts(dir: &Path) -> io::Result<()> {
+    refuse_mount_points(dir)?;
+    match File::open(dir).map(btrfs_ops::mounts_below) {
         Ok(mounts) => mounts?.pop().map_or(Ok(()), |at| {
             let (point, pid) = (at.mount_point.display(), at.pid);
             busy(match at.own_namespace {
