@@ -66,8 +66,8 @@ pub(crate) fn set_bases(dir: &Path, bases: &[PathBuf]) -> io::Result<()> {
     write(dir, BASES, bases)
 }
 
-/// Names the clones that need the files of the container or snapshot in `dir`. Its own snapshots do not count.
-pub(crate) fn clones(lxcpath: &Path, dir: &Path) -> io::Result<Option<String>> {
+/// Names the recorded clones of the container or snapshot in `dir`. Its own snapshots do not count.
+pub(crate) fn clones(dir: &Path) -> io::Result<Option<String>> {
     let text = text(&dir.join(CLONES))?;
     if let Some(count) = count(&text) {
         return Ok((count > 0).then(|| format!("{count}, by its file {CLONES}")));
@@ -75,31 +75,28 @@ pub(crate) fn clones(lxcpath: &Path, dir: &Path) -> io::Result<Option<String>> {
     let mut clones = parse(&text);
     // An interrupted call can leave the entry of a clone that is gone.
     clones.retain(|clone| exists(&clone.join(BASES)) && !clone.starts_with(dir));
-    if clones.is_empty() {
-        clones = overlays(lxcpath, dir)?;
-    }
-    let names = Vec::from_iter(clones.iter().flat_map(|clone| clone.file_name()));
-    Ok((!names.is_empty()).then(|| names.join(", ".as_ref()).display().to_string()))
+    Ok(names(&clones))
 }
 
-/// The other containers with a lower directory in `dir`. An overlay that was configured by hand has no record.
-fn overlays(lxcpath: &Path, dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let dir = canonical_prefix(dir);
-    let is_overlay_of_it = |other: &PathBuf| {
-        let config = layout::config(other).ok();
+/// Those of the containers or snapshots `candidates` whose root file system, or a layer of it, is in `files`. What was
+/// configured by hand has no record.
+pub(crate) fn users(files: &Path, mut candidates: Vec<PathBuf>) -> Vec<PathBuf> {
+    let files = canonical_prefix(files);
+    let is_in_files =
+        |layer: &&Path| layer.is_absolute() && canonical_prefix(layer).starts_with(&files);
+    candidates.retain(|candidate| {
+        let config = layout::config(candidate).ok();
         let rootfs = config.and_then(|it| it.get("lxc.rootfs.path").map(Rootfs::parse));
-        rootfs.is_some_and(|it| match it.layers().split_last() {
-            Some((upper, lower)) => {
-                (lower.iter()).any(|layer| canonical_prefix(layer).starts_with(&dir))
-                    && exists(upper)
-                    && !dir.starts_with(canonical_prefix(other))
-            }
-            None => false,
-        })
-    };
-    let names = layout::entries(lxcpath)?;
-    let others = names.iter().map(|name| lxcpath.join(name));
-    Ok(others.filter(is_overlay_of_it).collect())
+        let layers = rootfs.as_ref().map(Rootfs::layers).unwrap_or_default();
+        layers.iter().any(is_in_files) && layers.last().is_some_and(|own| exists(own))
+    });
+    candidates
+}
+
+/// The names of containers or snapshots for a message, if there are any.
+pub(crate) fn names(dirs: &[PathBuf]) -> Option<String> {
+    let names = Vec::from_iter(dirs.iter().flat_map(|dir| dir.file_name()));
+    (!names.is_empty()).then(|| names.join(", ".as_ref()).display().to_string())
 }
 
 /// Changes the list of clones of each base of the container in `dir`.

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use btrfs_ops::DeleteOptions;
@@ -37,7 +37,8 @@ impl Container {
     /// # Errors
     ///
     /// [`ErrorKind::AlreadyRunning`] if it is not stopped,
-    /// [`ErrorKind::HasSnapshots`], [`ErrorKind::Refused`]; [`ErrorKind::Io`], also if it is mounted somewhere or has a mount in it.
+    /// [`ErrorKind::HasSnapshots`], also if another container needs its files; [`ErrorKind::Refused`];
+    /// [`ErrorKind::Io`], also if it is mounted somewhere or has a mount in it.
     ///
     /// # Privileges
     ///
@@ -70,7 +71,7 @@ impl Container {
     ///
     /// # Errors
     ///
-    /// As [`Container::destroy`]; [`ErrorKind::HasSnapshots`] only for clones that need its files.
+    /// As [`Container::destroy`]; [`ErrorKind::HasSnapshots`] only for other containers that need its files.
     pub fn destroy_with_snapshots(self, deadline: Duration) -> Result<Outcome> {
         let destroy = |job: &Job, container: Self| container.destroy_all(job);
         self.job("destroy_with_snapshots", Needs::Stopped, deadline, destroy)
@@ -80,8 +81,8 @@ impl Container {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::SnapshotMissing`], [`ErrorKind::HasSnapshots`] if clones need its files, [`ErrorKind::Io`],
-    /// [`ErrorKind::Refused`].
+    /// [`ErrorKind::SnapshotMissing`], [`ErrorKind::HasSnapshots`] if a container or another snapshot needs its files,
+    /// [`ErrorKind::Io`], [`ErrorKind::Refused`].
     #[doc(alias = "snapshot_destroy")]
     pub fn destroy_snapshot(&self, snapshot: &str, deadline: Duration) -> Result<Outcome> {
         let name = snapshot.to_owned();
@@ -93,7 +94,7 @@ impl Container {
                 if !layout::entries(&layout::snapshots_dir(&container.dir()))?.contains(&name) {
                     return Err(container.no_snapshot(job.call, &name));
                 }
-                container.delete_snapshots(job, vec![name])
+                container.delete_unused_snapshots(job, vec![name])
             },
         )
     }
@@ -106,8 +107,22 @@ impl Container {
     /// As [`Container::destroy_snapshot`]. It stops at the first one that cannot be deleted.
     #[doc(alias = "snapshot_destroy_all")]
     pub fn destroy_all_snapshots(&self, deadline: Duration) -> Result<Outcome> {
-        let delete = |job: &Job, container: Self| container.delete_all_snapshots(job);
+        let delete = |job: &Job, container: Self| {
+            let names = layout::entries(&layout::snapshots_dir(&container.dir()))?;
+            container.delete_unused_snapshots(job, names)
+        };
         self.job("destroy_all_snapshots", Needs::AnyState, deadline, delete)
+    }
+
+    /// Deletes snapshots, unless one is a layer of the container, which stays, or of a snapshot that stays.
+    fn delete_unused_snapshots(&self, job: &Job, names: Vec<String>) -> Result<()> {
+        let place = layout::snapshots_dir(&self.dir());
+        let others = (self.snapshots()?.into_iter()).filter(|it| !names.contains(&it.name));
+        let staying = Vec::from_iter(others.map(|it| it.dir).chain([self.dir()]));
+        for dir in names.iter().map(|name| place.join(name)) {
+            refuse_users(job, &dir, &dependents::users(&dir, staying.clone()))?;
+        }
+        self.delete_snapshots(job, names)
     }
 
     fn delete_all_snapshots(&self, job: &Job) -> Result<()> {
@@ -116,8 +131,8 @@ impl Container {
 
     fn delete_snapshots(&self, job: &Job, names: Vec<String>) -> Result<()> {
         let place = layout::snapshots_dir(&self.dir());
-        for name in &names {
-            refuse_clones(job, &place.join(name))?;
+        for dir in names.iter().map(|name| place.join(name)) {
+            refuse_dependents(job, &dir, &dir)?;
         }
         for name in names {
             let (lxcpath, name) = (self.lxcpath().sibling(&place)?, ContainerName::new(name)?);
@@ -138,7 +153,7 @@ impl Container {
 
     fn destroy_all(&self, job: &Job) -> Result<()> {
         let (dir, rootfs) = (self.dir(), self.rootfs()?);
-        refuse_clones(job, &dir)?;
+        refuse_dependents(job, &dir, &dir)?;
         let managed = self.config_item(MANAGED)?.is_none_or(|it| it != "0");
         let place = (self.lxcpath(), self.name());
         let Some(storage) = own_storage(rootfs.as_ref()) else {
@@ -215,16 +230,29 @@ fn own_storage(rootfs: Option<&Rootfs>) -> Option<Option<Storage>> {
     }
 }
 
-/// Refuses to change files that clones need.
-pub(crate) fn refuse_clones(job: &Job, dir: &Path) -> Result<()> {
-    let clones = dependents::clones(job.lxcpath.as_path(), dir);
-    match clones.map_err(job.failed("the list of its clones cannot be read"))? {
-        None => Ok(()),
-        Some(names) => {
-            let detail = format!("clones are snapshots of it: {names}; destroy them first");
-            Err(job.error(ErrorKind::HasSnapshots, detail))
-        }
+/// Refuses to change `files` of the container or snapshot in `dir` if it has clones, or if the root file system of
+/// another container is in them.
+pub(crate) fn refuse_dependents(job: &Job, dir: &Path, files: &Path) -> Result<()> {
+    let clones = dependents::clones(dir);
+    if let Some(names) = clones.map_err(job.failed("the list of its clones cannot be read"))? {
+        let detail = format!("clones are snapshots of it: {names}; destroy them first");
+        return Err(job.error(ErrorKind::HasSnapshots, detail));
     }
+    let (lxcpath, own) = (job.lxcpath.as_path(), canonical_prefix(&job.dir()));
+    let all = layout::entries(lxcpath)?.into_iter();
+    let mut users = dependents::users(files, all.map(|name| lxcpath.join(name)).collect());
+    users.retain(|user| canonical_prefix(user) != own);
+    refuse_users(job, files, &users)
+}
+
+fn refuse_users(job: &Job, files: &Path, users: &[PathBuf]) -> Result<()> {
+    dependents::names(users).map_or(Ok(()), |names| {
+        let detail = format!(
+            "{} holds all or part of the root file system of {names}: change that lxc.rootfs.path, or destroy its container first",
+            files.display()
+        );
+        Err(job.error(ErrorKind::HasSnapshots, detail))
+    })
 }
 
 /// The edits with which liblxc deletes only the files of the container in `dir`, unless a mount prevents that.

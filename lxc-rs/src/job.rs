@@ -90,7 +90,7 @@ impl Job {
         }
     }
 
-    fn dir(&self) -> PathBuf {
+    pub(crate) fn dir(&self) -> PathBuf {
         self.lxcpath.container_dir(&self.name)
     }
 

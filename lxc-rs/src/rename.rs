@@ -12,7 +12,7 @@ use confined_fs::Dir;
 use crate::clone::named_files::WITH_PATHS;
 use crate::config_file::ConfigFile;
 use crate::container::Container;
-use crate::destroy::refuse_clones;
+use crate::destroy::refuse_dependents;
 use crate::error::{ErrorKind, Result};
 use crate::files::{exists, replace_with};
 use crate::job::{Job, Needs};
@@ -64,9 +64,9 @@ impl Container {
     /// Refuses if something that a rename does not change refers to the container's directory.
     fn refuse_fixed_paths(&self, job: &Job) -> Result<()> {
         let dir = self.dir();
-        refuse_clones(job, &dir)?;
+        refuse_dependents(job, &dir, &dir)?;
         for snapshot in self.snapshots()? {
-            refuse_clones(job, &snapshot.dir)?;
+            refuse_dependents(job, &snapshot.dir, &snapshot.dir)?;
         }
         let is_inside = |file: &Path| canonical_prefix(file).starts_with(canonical_prefix(&dir));
         for item in layout::config(&dir)?.expanded(Path::new("/")) {

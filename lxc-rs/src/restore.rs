@@ -10,7 +10,7 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use crate::clone::CloneOptions;
 use crate::clone::named_files::{self, Adoption};
 use crate::container::Container;
-use crate::destroy::refuse_clones;
+use crate::destroy::refuse_dependents;
 use crate::error::{ErrorKind, Result};
 use crate::job::{Job, Needs};
 use crate::layout::{self, Snapshot};
@@ -92,7 +92,6 @@ impl Container {
             let snapshot = container.find_snapshot(CALL, &name)?;
             let rootfs = container.copyable_rootfs(job, options.allow_copy)?;
             let (source, target) = exchangeable(job, &snapshot, &rootfs)?;
-            refuse_clones(job, &container.dir())?;
             if !belongs_to(target.files(), &container.dir()) {
                 let detail = format!(
                     "{} is also another container's: make a new container, by restore_snapshot_as",
@@ -100,6 +99,7 @@ impl Container {
                 );
                 return Err(job.error(ErrorKind::Refused, detail));
             }
+            refuse_dependents(job, &container.dir(), target.files())?;
             refuse_mounts(target.files()).map_err(job.failed("its root file system is in use"))?;
             if !options.lose_nested {
                 refuse_nested(job, target.files(), &snapshot, "would be lost", |_| true)?;

@@ -28,21 +28,29 @@ fn containers_with_other_layouts_are_copied_and_destroyed_on_a_node() {
         "layouts::inner_the_base_of_a_hand_written_overlay_is_kept",
         "layouts::inner_a_clone_keeps_its_mounts_and_outlives_its_original",
         "layouts::inner_kept_capabilities_replace_the_dropped_ones_of_the_defaults",
+        "needed_files::inner_a_clone_in_another_lxcpath_protects_a_lower_layer_in_its_original",
+        "needed_files::inner_discard_keeps_an_unmanaged_root_file_system",
+        "needed_files::inner_destroy_keeps_the_image_of_another_container",
+        "needed_files::inner_destroy_of_a_loop_container_refuses_a_mount_in_its_directory",
+        "needed_files::inner_a_snapshot_that_is_its_containers_lower_layer_goes_only_with_the_container",
+        "needed_files::inner_destroy_refuses_a_directory_with_another_containers_root_file_system",
+        "needed_files::inner_a_destroy_marks_the_container_before_the_script_of_a_hook_goes",
+        "needed_files::inner_an_overlay_on_a_snapshot_does_not_prevent_a_restore",
     ];
     in_node(&tests, &[]);
 }
 
-fn write(file: &Path, text: &str) {
+pub(crate) fn write(file: &Path, text: &str) {
     fs::create_dir_all(file.parent().unwrap()).unwrap();
     fs::write(file, text).unwrap();
 }
 
-fn read(file: &Path) -> String {
+pub(crate) fn read(file: &Path) -> String {
     fs::read_to_string(file).unwrap()
 }
 
 /// Adds lines to the configuration, with `@` for the container's directory.
-fn configured(container: &Container, lines: &str) -> Container {
+pub(crate) fn configured(container: &Container, lines: &str) -> Container {
     let lines = lines.replace('@', container.dir().to_str().unwrap());
     let file = container.config_file();
     write(&file, &(read(&file) + &lines));
@@ -50,17 +58,17 @@ fn configured(container: &Container, lines: &str) -> Container {
 }
 
 /// A container whose configuration was written by hand.
-fn naming(store: &LxcPath, called: &str, driver: &str, rootfs: &Path) -> Container {
+pub(crate) fn naming(store: &LxcPath, called: &str, driver: &str, rootfs: &Path) -> Container {
     let config = format!("lxc.rootfs.path = {driver}:{}\n", rootfs.display());
     write(&store.as_path().join(called).join("config"), &config);
     Container::open(store, called).unwrap()
 }
 
-fn bind_entry(source: &Path, target: &str) -> String {
+pub(crate) fn bind_entry(source: &Path, target: &str) -> String {
     format!("{} {target} none bind,create=dir 0 0\n", source.display())
 }
 
-fn kind<T: std::fmt::Debug>(refused: lxc_rs::Result<Outcome<T>>) -> ErrorKind {
+pub(crate) fn kind<T: std::fmt::Debug>(refused: lxc_rs::Result<Outcome<T>>) -> ErrorKind {
     refused.unwrap_err().kind()
 }
 
@@ -330,6 +338,7 @@ fn inner_restore_and_destroy_refuse_before_they_change_anything() {
     };
     let restore = |it: &Container| it.restore_snapshot("snap0", &RestoreOptions::new(), LONG);
     is_refused(restore(&borrower));
+    done(borrower.destroy_with_snapshots(LONG));
     let inside = rootfs.join("tmp");
     for (source, target) in [
         (&inside, &elsewhere),

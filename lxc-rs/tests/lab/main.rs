@@ -12,6 +12,7 @@ mod effects;
 mod events;
 mod layouts;
 mod live;
+mod needed_files;
 mod oracles;
 mod sequences;
 mod snapshots;
