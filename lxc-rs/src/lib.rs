@@ -125,6 +125,7 @@ mod ended;
 mod error;
 mod events;
 mod files;
+mod fixed_paths;
 mod foreground;
 #[cfg(feature = "unstable-fuzz")]
 #[doc(hidden)]

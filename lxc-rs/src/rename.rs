@@ -17,11 +17,11 @@ use crate::error::{ErrorKind, Result};
 use crate::files::{exists, replace_with};
 use crate::job::{Job, Needs};
 use crate::partial::claim::make_room;
-use crate::path::{ContainerName, canonical_prefix};
-use crate::paths_in_text::{paths_below, rebase, respell};
+use crate::path::ContainerName;
+use crate::paths_in_text::{rebase, respell};
 use crate::rootfs::Rootfs;
 use crate::state::Outcome;
-use crate::{copied, dependents, layout};
+use crate::{copied, dependents, fixed_paths, layout};
 
 /// Has the old path of a container's directory while its files still name that.
 const RENAMED_FROM: &str = ".renamed-from";
@@ -39,7 +39,7 @@ impl Container {
     /// # Errors
     ///
     /// [`ErrorKind::AlreadyDefined`], [`ErrorKind::AlreadyRunning`], [`ErrorKind::HasSnapshots`] if clones need its
-    /// files; [`ErrorKind::Unsupported`] if an included file outside of its directory has a path into it;
+    /// files; [`ErrorKind::Unsupported`] if an include or fstab outside of its directory has a path into it;
     /// [`ErrorKind::Io`], [`ErrorKind::NoPermission`].
     pub fn rename(self, name: ContainerName, deadline: Duration) -> Result<Outcome<Self>> {
         self.job("rename", Needs::Stopped, deadline, move |job, container| {
@@ -68,22 +68,8 @@ impl Container {
         for snapshot in self.snapshots()? {
             refuse_dependents(job, &snapshot.dir, &snapshot.dir)?;
         }
-        let is_inside = |file: &Path| canonical_prefix(file).starts_with(canonical_prefix(&dir));
-        for item in layout::config(&dir)?.expanded(Path::new("/")) {
-            // A line at the end can override the root file system.
-            if let Some(file) = item.file.filter(|file| !is_inside(file))
-                && item.key != "lxc.rootfs.path"
-                && !paths_below(&respell(item.value.as_bytes(), &dir), &dir).is_empty()
-            {
-                let detail = format!(
-                    "{} has a path into its directory, in line {}: move that line into its configuration",
-                    file.display(),
-                    item.line
-                );
-                return Err(job.error(ErrorKind::Unsupported, detail));
-            }
-        }
-        Ok(())
+        let (config, homes) = (layout::config(&dir)?, std::slice::from_ref(&dir));
+        fixed_paths::refuse_in_shared_files(job, &config, homes, homes)
     }
 }
 

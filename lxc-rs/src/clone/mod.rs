@@ -23,7 +23,7 @@ use crate::path::{ContainerName, LxcPath, canonical_prefix};
 use crate::rootfs::MANAGED;
 use crate::state::Outcome;
 use crate::storage::{Storage, file_system};
-use crate::{copied, dependents, files};
+use crate::{copied, dependents, files, fixed_paths};
 
 use named_files::Adoption;
 pub use options::CloneOptions;
@@ -50,6 +50,7 @@ impl Container {
     /// allowed; [`ErrorKind::WrongDriver`] if the root file system is a subvolume configured
     /// without `btrfs:` (its clone would be an overlay over the original in use), or if the clone
     /// cannot be a snapshot; [`ErrorKind::NestedSubvolumes`] for an unprivileged user; [`ErrorKind::Io`];
+    /// [`ErrorKind::Unsupported`] if an include or fstab outside of its directory has a path into that or into its root file system;
     /// [`ErrorKind::Refused`], also from a hook. The error names what a failed clone left behind.
     ///
     /// # Privileges
@@ -98,6 +99,9 @@ impl Container {
                 keep the host name, or take a shorter one";
             return Err(job.error(ErrorKind::InvalidName, detail));
         }
+        let config = ConfigFile::parse(&self.config_text()?);
+        let replaced = [homes.clone(), named_files::other_roots(&config, &homes)].concat();
+        fixed_paths::refuse_in_shared_files(job, &config, &homes, &replaced)?;
         let lxcpath = options.lxcpath.as_ref().unwrap_or(lxcpath);
         self.copy_as(job, lxcpath, &name, options, &Purpose::Clone { homes })?;
         Self::open_for(job.call, lxcpath, name)

@@ -1,6 +1,6 @@
 //! The files in a container's directory that its configuration names: hooks, includes, an fstab, sources of mounts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io;
 use std::ops::Range;
@@ -14,6 +14,7 @@ use confined_fs::{Attributes, Dir};
 use crate::config_file::{ConfigFile, Line};
 use crate::job::Job;
 use crate::mount_table::{escape, mount_points, unescape};
+use crate::ownership::rootfs_of;
 use crate::path::canonical_prefix;
 use crate::paths_in_text::{is_mount, paths_below, rebase, respell, spelled_in};
 use crate::rootfs::{self, Rootfs};
@@ -59,14 +60,9 @@ pub(crate) fn adopt(
     to: &Path,
     adoption: Adoption,
 ) -> io::Result<(ConfigFile, bool)> {
-    let rootfs = Rootfs::of_items(&config.expanded(Path::new("/"))).map(|it| it.path);
-    let is_outside = |path: &PathBuf| {
-        !(homes.iter())
-            .any(|home| canonical_prefix(path.parent().unwrap_or(path)) == canonical_prefix(home))
-    };
     let mut copier = Copier {
         job,
-        outside_rootfs: rootfs.filter(is_outside),
+        other_roots: other_roots(config, homes),
         homes,
         to,
         adoption,
@@ -81,9 +77,27 @@ pub(crate) fn adopt(
     Ok((ConfigFile::parse(&text), has_data))
 }
 
+/// The paths of the original's root file system, except `rootfs` in one of its `homes`. A copy's is always at `rootfs`,
+/// so replacing the home does not lead there from these paths.
+pub(crate) fn other_roots(config: &ConfigFile, homes: &[PathBuf]) -> Vec<PathBuf> {
+    // A snapshot's configuration still names paths in the root file system of its container.
+    let all = (homes.iter().map(|home| rootfs_of(home)))
+        .chain([Rootfs::of_items(&config.expanded(Path::new("/")))]);
+    let plain = all.flatten().filter(|rootfs| rootfs.layers().len() == 1);
+    let spellings =
+        plain.flat_map(|it| [it.path.components().collect(), canonical_prefix(&it.path)]);
+    let is_other = |root: &PathBuf| {
+        let parent = canonical_prefix(root.parent().unwrap_or(root));
+        let is_usual = |home: &PathBuf| root.ends_with("rootfs") && parent == *home;
+        let mut homes = homes.iter().map(|home| canonical_prefix(home));
+        root.is_absolute() && !homes.any(|home| is_usual(&home) || home.starts_with(root))
+    };
+    Vec::from_iter(BTreeSet::from_iter(spellings.filter(is_other)))
+}
+
 struct Copier<'a> {
     job: &'a Job,
-    outside_rootfs: Option<PathBuf>,
+    other_roots: Vec<PathBuf>,
     homes: &'a [PathBuf],
     to: &'a Path,
     adoption: Adoption,
@@ -96,7 +110,13 @@ impl<'a> Copier<'a> {
     fn rewrite(&mut self, text: &[u8], depth: usize) -> io::Result<Vec<u8>> {
         let mut rewritten = Vec::new();
         for line in text.split_inclusive(|byte| *byte == b'\n') {
-            let mut line = self.with_relative_target(line);
+            let mut line = line.to_vec();
+            for root in &self.other_roots {
+                line = Self::with_relative_target(&line, root);
+                if self.adoption == Adoption::Clone {
+                    line = rebase(&respell(&line, root), root, &self.to.join("rootfs"));
+                }
+            }
             for home in self.homes {
                 line = self.rewrite_line(respell(&line, home), home, depth)?;
             }
@@ -106,18 +126,14 @@ impl<'a> Copier<'a> {
     }
 
     /// liblxc skips a mount whose target is in the original's root file system.
-    fn with_relative_target(&self, line: &[u8]) -> Vec<u8> {
-        let root = self
-            .outside_rootfs
-            .as_deref()
-            .filter(|_| is_mount(line))
-            .map(escape);
+    fn with_relative_target(line: &[u8], root: &Path) -> Vec<u8> {
+        let root = escape(root);
         let is_target = |at: &Range<usize>| {
             let before = line[..at.start].trim_ascii_end();
             !before.is_empty() && !before.ends_with(b"=")
         };
         let mut line_with_target = line.to_vec();
-        if let Some(root) = root
+        if is_mount(line)
             && let Some(at) = paths_below(line, &root).into_iter().find(is_target)
         {
             line_with_target.splice(at.start..at.start + root.as_os_str().len(), *b".");
