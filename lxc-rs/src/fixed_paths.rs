@@ -10,6 +10,10 @@ use crate::include::Expanded;
 use crate::job::Job;
 use crate::path::canonical_prefix;
 use crate::paths_in_text::named_below;
+use crate::rootfs::Rootfs;
+
+/// How many links in a row are examined.
+const MAX_LINKS: usize = 8;
 
 /// A line of a configuration, of one of its includes or of its fstab.
 struct SourceLine {
@@ -69,4 +73,45 @@ pub(crate) fn refuse_in_shared_files(
         }
     }
     Ok(())
+}
+
+/// Refuses if the container reaches one of its files through a link that has the name of its directory `dir`.
+pub(crate) fn refuse_in_links(job: &Job, config: &ConfigFile, dir: &Path) -> Result<()> {
+    let (items, root) = (config.expanded(Path::new("/")), Path::new("/"));
+    let mut paths = config.included_files(root);
+    paths.extend((lines(&items).iter()).flat_map(|line| named_below(&line.text, dir)));
+    if let Some(rootfs) = Rootfs::of_items(&items) {
+        paths.extend(rootfs.layers().into_iter().map(Path::to_owned));
+    }
+    let mut links = (paths.iter()).filter_map(|path| link_by_name(path, dir, MAX_LINKS));
+    links.next().map_or(Ok(()), |link| {
+        let detail = format!(
+            "the link {} leads through {}, and would break: configure its target, or make it a relative link within that directory",
+            link.display(),
+            dir.display()
+        );
+        Err(job.error(ErrorKind::Unsupported, detail))
+    })
+}
+
+/// The link on the way to `path` whose target has the name of `dir`, and so depends on that name.
+fn link_by_name(path: &Path, dir: &Path, links_left: usize) -> Option<PathBuf> {
+    let links_left = links_left.checked_sub(1)?;
+    let real_parent = |path: &Path| path.parent().map(canonical_prefix);
+    // A rename replaces any spelling of the directory itself.
+    let is_dir = |path: &Path| {
+        path.file_name() == dir.file_name() && canonical_prefix(path) == canonical_prefix(dir)
+    };
+    let mut below = path.ancestors().take_while(|path| !is_dir(path));
+    below.find_map(|link| {
+        let (target, place) = (link.read_link().ok()?, real_parent(link)?);
+        let has_name = |part: &Path| {
+            part.file_name() == dir.file_name()
+                && real_parent(&place.join(part)) == real_parent(dir)
+        };
+        match target.ancestors().any(has_name) {
+            true => Some(link.to_owned()),
+            false => link_by_name(&place.join(&target), dir, links_left),
+        }
+    })
 }

@@ -39,7 +39,8 @@ impl Container {
     /// # Errors
     ///
     /// [`ErrorKind::AlreadyDefined`], [`ErrorKind::AlreadyRunning`], [`ErrorKind::HasSnapshots`] if clones need its
-    /// files; [`ErrorKind::Unsupported`] if an include or fstab outside of its directory has a path into it;
+    /// files; [`ErrorKind::Unsupported`] if an include or fstab outside of its directory has a path into it,
+    /// or if it needs a link whose target has the old name;
     /// [`ErrorKind::Io`], [`ErrorKind::NoPermission`].
     pub fn rename(self, name: ContainerName, deadline: Duration) -> Result<Outcome<Self>> {
         self.job("rename", Needs::Stopped, deadline, move |job, container| {
@@ -69,7 +70,8 @@ impl Container {
             refuse_dependents(job, &snapshot.dir, &snapshot.dir)?;
         }
         let (config, homes) = (layout::config(&dir)?, std::slice::from_ref(&dir));
-        fixed_paths::refuse_in_shared_files(job, &config, homes, homes)
+        fixed_paths::refuse_in_shared_files(job, &config, homes, homes)?;
+        fixed_paths::refuse_in_links(job, &config, &dir)
     }
 }
 

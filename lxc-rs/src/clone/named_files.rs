@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use bounded_read::Limit;
-use confined_fs::{Attributes, Dir};
+use confined_fs::{Attributes, Dir, Special};
 
 use crate::config_file::{ConfigFile, Line};
 use crate::job::Job;
@@ -188,6 +188,13 @@ impl<'a> Copier<'a> {
             return Ok(false);
         }
         let (source, top) = (home.join(path), path.iter().next());
+        if self.adoption == Adoption::Clone && path.starts_with("snaps") {
+            let text = format!(
+                "{} is in a snapshot, and a clone gets no snapshots: copy it elsewhere, and configure that path",
+                source.display()
+            );
+            return Err(io::Error::other(text));
+        }
         let is_reserved = top.is_none_or(|top| RESERVED.map(OsStr::new).contains(&top));
         let is_log = LOGS.contains(&key);
         if is_reserved || self.named.contains_key(path) || !(is_log || source.exists()) {
@@ -322,7 +329,15 @@ impl<'a> Copier<'a> {
             to.remove(path)?;
         }
         for path in paths(from)? {
-            if let Some(link) = from.inode(&path)?.special()? {
+            if let Some(mut link) = from.inode(&path)?.special()? {
+                // A relative link out of the container's directory leads elsewhere from a snapshot or another lxcpath.
+                if let Special::Link(target) = &mut link
+                    && target.is_relative()
+                    && let Ok(real) = from.path().join(&path).canonicalize()
+                    && !real.starts_with(canonical_prefix(from.path()))
+                {
+                    *target = real;
+                }
                 to.create_special(&path, &link)?;
             }
         }

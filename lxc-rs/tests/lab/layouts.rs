@@ -36,6 +36,13 @@ fn containers_with_other_layouts_are_copied_and_destroyed_on_a_node() {
         "needed_files::inner_destroy_refuses_a_directory_with_another_containers_root_file_system",
         "needed_files::inner_a_destroy_marks_the_container_before_the_script_of_a_hook_goes",
         "needed_files::inner_an_overlay_on_a_snapshot_does_not_prevent_a_restore",
+        "named_paths::inner_an_outside_include_with_a_path_into_the_directory_is_refused",
+        "named_paths::inner_an_outside_fstab_with_a_path_into_the_directory_is_refused",
+        "named_paths::inner_a_copy_mounts_from_its_own_root_file_system",
+        "named_paths::inner_a_copy_keeps_a_mount_into_a_root_file_system_with_another_name",
+        "named_paths::inner_a_clone_is_refused_if_it_would_mount_from_a_snapshot",
+        "named_paths::inner_a_rename_is_refused_if_it_would_break_a_link",
+        "named_paths::inner_a_relative_link_among_includes_leads_to_the_same_file_in_a_copy",
     ];
     in_node(&tests, &[]);
 }

@@ -12,6 +12,7 @@ mod effects;
 mod events;
 mod layouts;
 mod live;
+mod named_paths;
 mod needed_files;
 mod oracles;
 mod sequences;
