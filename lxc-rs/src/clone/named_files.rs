@@ -113,7 +113,8 @@ impl<'a> Copier<'a> {
             let mut line = line.to_vec();
             for root in &self.other_roots {
                 line = Self::with_relative_target(&line, root);
-                if self.adoption == Adoption::Clone {
+                // Only a mount lets the clone write there. A hook stays shared, as an overlay has no `rootfs` to run it from.
+                if self.adoption == Adoption::Clone && is_mount(&line) {
                     line = rebase(&respell(&line, root), root, &self.to.join("rootfs"));
                 }
             }

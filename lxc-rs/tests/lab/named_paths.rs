@@ -75,8 +75,11 @@ fn inner_a_copy_mounts_from_its_own_root_file_system() {
     let source = original.lxcpath().as_path().join(".root/data");
     write(&source.join("f"), "original");
     let line = format!("lxc.mount.entry = {}", bind_entry(&source, "a"));
-    let original = configured(&original, &line);
+    let program = source.with_file_name("bin/true");
+    let hook = format!("lxc.hook.pre-start = {}\n", program.display());
+    let original = configured(&original, &format!("{line}{hook}"));
     for copy in copies(&original) {
+        assert!(read(&copy.config_file()).contains(&hook));
         start(&copy);
         assert_eq!(sh(&copy, "echo copy >/a/f; cat /data/f"), "copy");
         stop(&copy);
