@@ -44,7 +44,7 @@ fn read(mut decoder: impl Read, length: usize, name: &str) -> Result<Vec<u8>, St
 }
 
 /// Decodes a whole frame. A streaming decoder would fill the window first, and
-/// the frame may ask for one of terabytes.
+/// the frame may ask for one of 128 MiB.
 fn zstd(mut data: &[u8]) -> Result<FrameDecoder, String> {
     let most = BlockDecodingStrategy::UptoBytes(MOST as usize + 1);
     let mut decoder = FrameDecoder::new();
@@ -108,9 +108,9 @@ mod tests {
 
     #[test]
     fn a_zstd_frame_cannot_exhaust_memory() {
-        // A window of 1 TiB, and blocks of 128 KiB of one byte each.
+        // The largest window that ruzstd accepts, and blocks of 128 KiB of one byte each.
         let frame = |blocks: usize| {
-            let mut frame = b"\x28\xb5\x2f\xfd\x00\xf0".to_vec();
+            let mut frame = b"\x28\xb5\x2f\xfd\x00\x88".to_vec();
             frame.extend(b"\x02\x00\x10x".repeat(blocks - 1));
             frame.extend(b"\x03\x00\x10x");
             // The rest of the extent.
@@ -120,6 +120,9 @@ mod tests {
         assert_eq!(decompress(2, &frame(1), 4096).unwrap(), [b'x'; 4096]);
         assert_eq!(decompress(2, &frame(8), MOST).unwrap().last(), Some(&b'x'));
         assert!(decompress(2, &frame(100), 4096).is_err());
+        let mut with_window_of_1_tib = frame(1);
+        with_window_of_1_tib[5] = 0xf0;
+        assert!(decompress(2, &with_window_of_1_tib, 4096).is_err());
     }
 
     #[test]
