@@ -231,6 +231,7 @@ fn inner_the_known_sequences_pass() {
     let start = [LINK, On(0, Initialize)];
     for rest in [
         &[On(0, Secondary), On(1, Outdate)][..],
+        &[Step::Unlink, On(1, Initialize), On(1, Secondary), LINK],
         &[
             On(0, Detach),
             Link(Net::Usual, Net::OtherSecret),

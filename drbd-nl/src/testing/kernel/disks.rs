@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     /// The peers that should have a copy, as far as this node knows.
-    fn copies(&self, at: usize, name: &ResourceName, volume: VolumeNumber) -> Vec<Peer> {
+    pub(super) fn copies(&self, at: usize, name: &ResourceName, volume: VolumeNumber) -> Vec<Peer> {
         let resource = self.nodes[at].state.by_name(name);
         let connections = resource.map_or(&[][..], |r| &r.connections);
         let mut peers: BTreeSet<_> = connections.iter().map(|c| c.peer_node_id).collect();
@@ -448,12 +448,14 @@ impl Cluster {
         if device.is_some_and(|device| disk.size < device.statistics.size) {
             return refuse(111, "");
         }
-        if disk.is_left_behind
+        let is_stale = disk.is_left_behind
             && self.role(at, name) == Role::Primary
-            && !self.has_data(at, name, volume)
-        {
-            return refuse(150, "");
-        }
+            && !self.has_data(at, name, volume);
+        let disk_state = match (is_stale, node.voice.dialect) {
+            (true, Dialect::V84) => return refuse(150, ""),
+            (true, Dialect::V9) if disk.state != DiskState::Inconsistent => DiskState::Outdated,
+            _ => disk.state,
+        };
         let mut options = DiskOptions::defaults(node.voice.dialect);
         options.overlay(&given);
         self.step(at, |state| {
@@ -467,7 +469,7 @@ impl Cluster {
         self.set_size(at, name, volume, disk.agreed.unwrap_or(disk.size));
         self.agree_on_size(at, name, volume);
         self.refresh(at, name, volume);
-        self.set_disk_state(at, name, volume, disk.state);
+        self.set_disk_state(at, name, volume, disk_state);
         Ok(())
     }
 

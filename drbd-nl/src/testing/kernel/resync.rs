@@ -19,6 +19,7 @@ impl Cluster {
             for name in self.names(at) {
                 let far = self.is_far(at, &name);
                 for volume in self.volumes(at, &name) {
+                    self.begin_alone(at, &name, volume);
                     if far {
                         self.outdate(at, &name, volume);
                     } else if !self.stays_outdated(at, &name, volume) {
@@ -27,6 +28,20 @@ impl Cluster {
                 }
                 self.tell_stable(at, &name);
             }
+        }
+    }
+
+    /// A Primary of DRBD 8.4 without its peer begins a generation at once, and not at its first write.
+    fn begin_alone(&mut self, at: usize, name: &ResourceName, volume: VolumeNumber) {
+        let has_begun = |disk: &super::Disk| disk.bitmaps.values().any(|it| it.since.is_some());
+        if self.nodes[at].voice.dialect == crate::Dialect::V84
+            && self.role(at, name) == Role::Primary
+            && self.peers(at, name).is_empty()
+            && !self.copies(at, name, volume).is_empty()
+            && self.disk_state(at, name, volume) == DiskState::UpToDate
+            && !self.disk(at, name, volume).is_some_and(has_begun)
+        {
+            self.begin(at, name, volume);
         }
     }
 
