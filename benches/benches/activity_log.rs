@@ -39,7 +39,7 @@ fn crashed(path: &Path, bytes: u64) -> Result<()> {
 }
 
 fn main() -> Result<()> {
-    let drbdmeta = uml_lab::unpack_packages(["drbd-utils"])?.join("sbin/drbdmeta");
+    let drbdmeta = uml_lab::unpack_packages(["drbd-utils"])?.join("usr/sbin/drbdmeta");
     let disk = std::env::current_exe()?.with_extension("disk");
     let (samples, sizes) = if benches::once() {
         (1, &[64][..])
