@@ -80,16 +80,23 @@ pub(super) fn resize<T: Transport>(
     options: &ResizeOptions,
 ) -> Result<Report> {
     let (dialect, before) = (x.dialect(), look(x, Depth::Full)?);
+    let wanted = options.size.filter(|size| *size > 0).map(Sectors);
+    let keeps_log = options.al_stripes.or(options.al_stripe_size).is_none();
+    // Alone, DRBD 8.4 takes the size that a peer last reported, even one that it refused as too small.
+    let is_alone = before.device(minor).is_some_and(|(resource, device)| {
+        !resource.is_connected() && device.disk_state != DiskState::Diskless
+    });
+    let is_plain = wanted.is_none() && keeps_log && options.assume_peer_has_space != Some(true);
+    if dialect == Dialect::V84 && is_alone && is_plain {
+        return Ok(super::already_there());
+    }
     let request = Request::by_minor(dialect, cmd::RESIZE, minor)
         .parameters(ResizeOptions::TLA, |nest| options.encode(dialect, nest));
     let report = change(x, &request)?;
     let Some((resource, device)) = before.device(minor) else {
         return Ok(report);
     };
-    let (old, wanted) = (
-        device.statistics.size,
-        options.size.filter(|size| *size > 0).map(Sectors),
-    );
+    let old = device.statistics.size;
     let net = resource
         .connections
         .iter()
@@ -124,7 +131,14 @@ pub(super) fn resize<T: Transport>(
             );
             Err(x.local(ErrorKind::InvalidInput, text).into())
         }
-        _ if size == old && options.al_stripes.or(options.al_stripe_size).is_none() => Ok(Report {
+        None if size < old => {
+            let text = format!(
+                "it has shrunk from {} to {} sectors, the size that a peer last reported; enlarge that peer's disk, connect, and resize again",
+                old.0, size.0
+            );
+            Err(x.local(ErrorKind::InvalidInput, text).into())
+        }
+        _ if size == old && keeps_log => Ok(Report {
             outcome: Outcome::AlreadyThere,
             ..report
         }),
