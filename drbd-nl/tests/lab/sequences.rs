@@ -150,6 +150,28 @@ impl<C: Connector<Transport: Send> + Send + Sync + 'static> Pair<C> {
         }
     }
 
+    /// Whether a Primary of DRBD 8.4 without a disk has yet to learn of the generation that its peer begins.
+    fn awaits_generation(&self) -> bool {
+        let awaits = |side: usize| {
+            let (own, peer) = (self.resource(side), self.resource(1 - side));
+            let (device, theirs) = (&own.devices[0], &peer.devices[0]);
+            let generations = device
+                .statistics
+                .exposed_data_uuid
+                .zip(theirs.statistics.current_uuid);
+            let peer_devices = peer.connections.iter().flat_map(|it| &it.peer_devices);
+            let bitmap = peer_devices
+                .filter_map(|it| it.statistics.bitmap_uuid)
+                .next();
+            own.role == drbd_nl::Role::Primary
+                && own.is_connected()
+                && device.backing_dev.is_none()
+                && theirs.disk_state == drbd_nl::DiskState::UpToDate
+                && !(bitmap.is_some() && generations.is_some_and(|(a, b)| a.same_generation(b)))
+        };
+        self.dialect() == drbd_nl::Dialect::V84 && (awaits(0) || awaits(1))
+    }
+
     /// The role, disk, size and peer of each replica.
     fn view(&self) -> [String; 2] {
         [0, 1].map(|side| {
@@ -185,7 +207,7 @@ fn play(mib: [u64; 2], steps: &[Step]) {
         eventually(|| {
             real.repeat_dropped_report();
             seen = real.view();
-            seen == expected || answers.0 != answers.1
+            (seen == expected && !real.awaits_generation()) || answers.0 != answers.1
         });
         let so_far = &steps[..=number];
         assert_eq!(
@@ -202,7 +224,7 @@ fn inner_random_sequences_pass() {
     let config = Config {
         cases: count("SEQUENCE_CASES", 12) as u32,
         failure_persistence: None,
-        max_shrink_iters: 30,
+        max_shrink_time: 60_000,
         ..Config::default()
     };
     let seed = count("SEQUENCE_SEED", 0).to_le_bytes().repeat(4);
@@ -219,7 +241,8 @@ fn inner_random_sequences_pass() {
             play(mib, &steps);
             Ok(())
         });
-    played.unwrap_or_else(|failure| panic!("{failure}"));
+    // Only the end of the output is shown, so the message is one line.
+    played.unwrap_or_else(|failure| panic!("{failure:?}"));
 }
 
 /// Each of these has failed once.
@@ -231,6 +254,7 @@ fn inner_the_known_sequences_pass() {
     let start = [LINK, On(0, Initialize)];
     for rest in [
         &[On(0, Secondary), On(1, Outdate)][..],
+        &[On(0, Detach), Step::Unlink, On(1, Outdate), LINK],
         &[Step::Unlink, On(1, Initialize), On(1, Secondary), LINK],
         &[
             On(0, Detach),
@@ -285,7 +309,7 @@ fn inner_the_known_sequences_pass() {
             On(1, Detach),
         ],
     );
-    play([12, 8], &[On(0, Initialize), LINK]);
+    play([12, 8], &[On(0, Initialize), LINK, On(0, Resize)]);
     play([12, 8], &[LINK, On(0, Initialize), On(0, Resize)]);
 }
 

@@ -128,9 +128,17 @@ impl Cluster {
                     DiskState::UpToDate => self.make_equal(at, peer, name, volume),
                     _ => {}
                 },
+                // A Primary without a disk can only have written to its one peer.
+                None if [ours, theirs] == [DiskState::Outdated, DiskState::Diskless]
+                    && self.role(peer, name) == Role::Primary
+                    && self.copies(peer, name, volume).len() == 1 =>
+                {
+                    self.set_disk_state(at, name, volume, DiskState::UpToDate);
+                }
                 // DRBD 8.4 has no Outdated disk on an established connection.
-                Some(Relation::Same)
-                    if [ours, theirs] == [DiskState::Outdated; 2]
+                Some(Relation::Same) | None
+                    if ours == DiskState::Outdated
+                        && matches!(theirs, DiskState::Outdated | DiskState::Diskless)
                         && self.nodes[at].voice.dialect == crate::Dialect::V84 =>
                 {
                     self.set_disk_state(at, name, volume, DiskState::UpToDate);
