@@ -241,10 +241,25 @@ fn switch_one(
         return Ok(reporter.refuse(refusal));
     }
     reporter.set_deadline("query the nodes", survey_timeout(cluster, resource));
+    let coordinator = Coordinator {
+        cluster,
+        resource,
+        sink,
+    };
+    let stays = |why| {
+        reporter.emit(EventKind::Stays { why });
+        Report::new(name, Outcome::Done, Duration::ZERO)
+    };
     let (plan, states) = match decide(cluster, resource, to, survey)? {
-        Decision::Stays(why) => {
-            reporter.emit(EventKind::Stays { why });
-            return Ok(reporter.finish(Report::new(name, Outcome::Done, Duration::ZERO)));
+        Decision::Stays(why) => return Ok(reporter.finish(stays(why))),
+        Decision::Unrecorded(why, source) => {
+            reporter.set_deadline(
+                "end the interrupted release",
+                survey_timeout(cluster, resource),
+            );
+            let released = coordinator.run_alone(*source);
+            let is_done = released.outcome == Outcome::Done;
+            return Ok(reporter.finish(if is_done { stays(why) } else { released }));
         }
         Decision::Refused(refusal) => return Ok(reporter.refuse(refusal)),
         Decision::Planned(plan, states) => (plan, states),
@@ -253,11 +268,6 @@ fn switch_one(
     if cluster.guard.is_interrupted() {
         return Ok(reporter.finish(Report::new(name, Outcome::not_begun(), Duration::ZERO)));
     }
-    let coordinator = Coordinator {
-        cluster,
-        resource,
-        sink,
-    };
     reporter.set_deadline(
         "switch over",
         Duration::from_millis(plan.take.deadline_ms().saturating_mul(3)),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::automatic::Delegation;
+use super::coordinate::Side;
 use super::perform::{internal, query_power};
 use super::survey::{NodeState, Survey, preflight_all, reports_on, survey_all};
 use crate::base::error::{Error, ErrorKind, Result};
@@ -39,6 +40,8 @@ impl<'a> Target<'a> {
 pub(super) enum Decision {
     /// Nothing to do, for this reason.
     Stays(String),
+    /// The same, but the target has finished alone, and this source has yet to end its release.
+    Unrecorded(String, Box<Side>),
     /// All findings against it.
     Refused(Refusal),
     /// The plan, and the facts of the nodes.
@@ -48,7 +51,7 @@ pub(super) enum Decision {
 impl Decision {
     pub(super) fn into_event(self, cluster: &Cluster, resource: &Resource) -> Event {
         let what = match self {
-            Decision::Stays(why) => EventKind::Stays { why },
+            Decision::Stays(why) | Decision::Unrecorded(why, _) => EventKind::Stays { why },
             Decision::Refused(refusal) => EventKind::Refused(refusal),
             Decision::Planned(plan, _) => EventKind::SwitchPlanned(plan),
         };
@@ -131,7 +134,11 @@ pub(super) fn decide(
         // that.
         let half = |s: &NodeState| s.node == to && s.facts.open.is_some();
         if active_node.as_deref() == Some(to) && !states.iter().any(half) {
-            return Ok(Decision::Stays(format!("{name} is already active on {to}")));
+            let why = format!("{name} is already active on {to}");
+            return Ok(match open_release(resource, states, to) {
+                Some(source) => Decision::Unrecorded(why, Box::new(source)),
+                None => Decision::Stays(why),
+            });
         }
         let Some(target) = states.iter().find(|s| s.node == to) else {
             continue;
@@ -196,6 +203,25 @@ fn interrupted_target(states: &[NodeState]) -> Option<&str> {
         others.find(|s| s.is_primary())
     };
     taker.or_else(taken).map(|s| s.node.as_str())
+}
+
+/// The source whose release to the active node `to` was interrupted, if it can be resumed. While that
+/// release is open, every switchover without a named target would count as its repetition.
+fn open_release(resource: &Resource, states: Vec<NodeState>, to: &str) -> Option<Side> {
+    let target = states.iter().find(|s| s.node == to)?;
+    let request = Request::Release {
+        to: Some(to.to_owned()),
+        peer_placement: Some(digest_of(&target.placement)),
+        peer_armed: Armed::NotAsked,
+    };
+    let is_source = |s: &NodeState| s.node != to && s.was_interrupted_in("release");
+    let source = states.into_iter().find(is_source)?;
+    planner::plan(&source.facts, resource, &request).ok()?;
+    Some(Side {
+        node: source.node,
+        session: source.session,
+        request,
+    })
 }
 
 /// What to ask of the agent, unless every possible target fails its preflight checks.
