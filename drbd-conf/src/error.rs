@@ -290,7 +290,7 @@ impl Error {
     }
 }
 
-/// Keeps the original, for [`io::Error::get_ref`] and [`io::Error::downcast`].
+/// Keeps the original, for [`io::Error::get_ref`] and `io::Error::downcast`.
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         let is_unknown = |diagnostic: &Diagnostic| diagnostic.code == "unknown-resource";

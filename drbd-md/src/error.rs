@@ -259,7 +259,7 @@ impl StdError for Error {
     }
 }
 
-/// Keeps the original, for [`io::Error::get_ref`] and [`io::Error::downcast`].
+/// Keeps the original, for [`io::Error::get_ref`] and `io::Error::downcast`.
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         let kind = match error.kind() {

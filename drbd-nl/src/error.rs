@@ -342,7 +342,7 @@ impl fmt::Debug for Error {
 
 impl std::error::Error for Error {}
 
-/// Keeps the original, for [`io::Error::get_ref`] and [`io::Error::downcast`].
+/// Keeps the original, for [`io::Error::get_ref`] and `io::Error::downcast`.
 /// Both [`ErrorKind::Timeout`] and [`ErrorKind::Unknown`] become `TimedOut`.
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {

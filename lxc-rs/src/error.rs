@@ -14,7 +14,7 @@ const DEBUG_LENGTH: usize = 600;
 /// readable. `{:#?}` prints all fields, including the log.
 ///
 /// It converts to [`io::Error`] with a matching kind, and stays reachable there through
-/// [`io::Error::downcast`].
+/// `io::Error::downcast`.
 #[derive(thiserror::Error)]
 #[error(transparent)]
 pub struct Error(Box<Inner>);

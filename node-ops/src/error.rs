@@ -208,7 +208,7 @@ impl Error {
     }
 }
 
-/// Keeps the original, for [`io::Error::get_ref`] and [`io::Error::downcast`].
+/// Keeps the original, for [`io::Error::get_ref`] and `io::Error::downcast`.
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         let kind = match error.kind() {

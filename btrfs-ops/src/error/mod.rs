@@ -300,7 +300,7 @@ impl fmt::Debug for Error {
     }
 }
 
-/// The original error is available from [`io::Error::downcast`].
+/// The original error is available from `io::Error::downcast`.
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         use {ErrorKind as K, io::ErrorKind as Io};
