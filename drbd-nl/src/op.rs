@@ -130,7 +130,8 @@ pub enum Operation {
     ///
     /// It is done when the device has the new size and that resync has begun, so [`wait_sync`](crate::Watcher::wait_sync)
     /// can follow. If the size stays, the outcome is `AlreadyThere`. On 8.4 that takes the connection's `timeout` if only
-    /// the local disk has room, because the peer's answer is not reported.
+    /// the local disk has room, because the peer's answer is not reported. Without a connection, 8.4 keeps the size unless
+    /// an option asks for a change.
     #[doc(alias = "drbdsetup resize")]
     Resize {
         /// The minor of the volume.
