@@ -334,27 +334,27 @@ fn notifications(cluster: &Cluster) {
     cluster.shell("node2", "failover up r0; failover wait-sync r0");
 }
 
-/// The agent of the active node, with one etcd member that has all three addresses of the example.
+/// Both agents, with one etcd member that has all three addresses of the example.
 #[cfg(feature = "agent")]
 fn automatic(cluster: &Cluster, example: &str) {
     let table = &example[example.find("# [resource.automatic]").unwrap()..];
     let table = uncommented(table.split("\n\n").next().unwrap());
     let files =
         ["ca", "client", "client-key"].map(|name| format!("/etc/ha-failover/etcd-{name}.pem"));
-    for (file, text) in files.iter().zip(certificates()) {
-        write(cluster, "node2", file, &text);
+    let texts = certificates();
+    for node in BOTH {
+        for (file, text) in files.iter().zip(&texts) {
+            write(cluster, node, file, text);
+        }
+        write(cluster, node, "/etc/ha-failover/etcd-password", "secret\n");
+        // In user-mode Linux, /dev/watchdog is a driver that needs a program on the host; softdog takes its place.
+        let softdog = "modprobe softdog nowayout=0; ln -sf $(ls /sys/class/watchdog) /dev/watchdog";
+        cluster.shell(node, softdog);
     }
-    write(
-        cluster,
-        "node2",
-        "/etc/ha-failover/etcd-password",
-        "secret\n",
-    );
+    cluster.shell("node1", "ip route add 10.0.0.0/30 via 10.0.254.2");
     let [ca, certificate, key] = files;
-    // In user-mode Linux, /dev/watchdog is a driver that needs a program on the host; softdog takes its place.
     let etcd = format!(
-        "for n in 1 2 3; do ip addr add 10.0.0.$n/32 dev lo; done; modprobe softdog nowayout=0
-         ln -sf $(ls /sys/class/watchdog) /dev/watchdog
+        "for n in 1 2 3; do ip addr add 10.0.0.$n/32 dev lo; done
          echo 20000000 >/proc/$$/timerslack_ns
          setsid etcd --data-dir=/var/lib/etcd/data --listen-client-urls=https://0.0.0.0:2379,http://127.0.0.1:2381 \
            --advertise-client-urls=https://10.0.0.1:2379 --listen-peer-urls=http://127.0.0.1:2380 --cert-file={certificate} \
@@ -376,20 +376,24 @@ fn automatic(cluster: &Cluster, example: &str) {
             format!("busybox wget -qO- --post-data '{body}' http://127.0.0.1:2381/v3/auth/{path}");
         cluster.eventually("node2", &post);
     }
-    // Runs the agent until a condition holds, and returns the failover time that it predicts.
+    // Runs the agents until a condition holds on the active node, and returns the failover time that it predicts.
     let run = |table: &str, condition: &str| -> u32 {
-        write(
-            cluster,
-            "node2",
-            "/etc/ha-failover/placement.toml",
-            &format!("{example}{table}"),
-        );
-        let start = "setsid failover-agent >/run/agent.log 2>&1 </dev/null & echo $!";
-        let pid = cluster.shell("node2", start);
+        let [standby_pid, pid] = ["node1", "node2"].map(|node| {
+            write(
+                cluster,
+                node,
+                testkit::PLACEMENT_FILE,
+                &format!("{example}{table}"),
+            );
+            let start = "setsid failover-agent >/run/agent.log 2>&1 </dev/null & echo $!";
+            cluster.shell(node, start)
+        });
         let status = "cat /run/agent.log; failover-agent status | tee /run/shown";
         cluster.eventually("node2", &format!("pid={pid}{status}; {condition}"));
-        cluster.shell("node2", &format!("kill {pid}"));
-        cluster.eventually("node2", &format!("! kill -0 {pid}"));
+        for (node, pid) in [("node1", standby_pid), ("node2", pid)] {
+            cluster.shell(node, &format!("kill {pid}"));
+            cluster.eventually(node, &format!("! kill -0 {pid}"));
+        }
         let seconds = r"sed -n 's/.*failover begins within \([0-9]*\).*/\1/p' /run/agent.log";
         cluster.shell("node2", seconds).trim().parse().unwrap()
     };
@@ -405,7 +409,12 @@ fn automatic(cluster: &Cluster, example: &str) {
     let watchdog = "ls -l /proc/$pid/fd | grep /dev/watchdog";
     let off = edit(&table, "watchdog = \"automatic\"", "watchdog = \"off\"");
     run(&off, &format!("{active}; ! {watchdog}"));
-    run(&table, &format!("{active}; {watchdog}"));
+    let disarm = "failover disarm freeze --reason 'back to manual failover'";
+    run(&table, &format!("{active}; {watchdog}; {disarm}"));
+    for node in BOTH {
+        cluster.eventually(node, "failover-agent forget r0");
+        write(cluster, node, testkit::PLACEMENT_FILE, example);
+    }
 }
 
 /// An authority, and a certificate and key for both etcd and its client.
