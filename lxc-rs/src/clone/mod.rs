@@ -165,6 +165,9 @@ impl Container {
             home.set_owner(original.owner())?;
             home.set_mode(original.metadata().mode() & 0o7777)?;
             let (homes, adoption) = match purpose {
+                Purpose::Clone { homes } if matches!(plan.target, Storage::Overlay { .. }) => {
+                    (homes.clone(), Adoption::OverlayClone)
+                }
                 Purpose::Clone { homes } => (homes.clone(), Adoption::Clone),
                 Purpose::Snapshot { .. } => (vec![self.dir()], Adoption::Snapshot),
             };

@@ -16,7 +16,7 @@ use crate::job::Job;
 use crate::mount_table::{escape, mount_points, unescape};
 use crate::ownership::rootfs_of;
 use crate::path::canonical_prefix;
-use crate::paths_in_text::{is_mount, paths_below, rebase, respell, spelled_in};
+use crate::paths_in_text::{is_mount, named_below, paths_below, rebase, respell, spelled_in};
 use crate::rootfs::{self, Rootfs};
 use crate::storage::{self, Storage};
 use crate::{include, tree};
@@ -33,10 +33,18 @@ const RESERVED: [&str; 4] = ["config", "rootfs", "overlay", "snaps"];
 pub(crate) enum Adoption {
     /// A clone gets all of them.
     Clone,
+    /// The same for an overlay, which has no directory `rootfs` that a mount could name.
+    OverlayClone,
     /// A snapshot gets no directories of data, and the lines that name one stay as they are.
     Snapshot,
     /// A container gets its configuration back, and those other files that it lacks.
     Restore,
+}
+
+impl Adoption {
+    fn is_clone(self) -> bool {
+        matches!(self, Self::Clone | Self::OverlayClone)
+    }
 }
 
 /// What a named path is.
@@ -114,16 +122,32 @@ impl<'a> Copier<'a> {
             for root in &self.other_roots {
                 line = Self::with_relative_target(&line, root);
                 // Only a mount lets the clone write there. A hook stays shared, as an overlay has no `rootfs` to run it from.
-                if self.adoption == Adoption::Clone && is_mount(&line) {
+                if self.adoption.is_clone() && is_mount(&line) {
                     line = rebase(&respell(&line, root), root, &self.to.join("rootfs"));
                 }
             }
             for home in self.homes {
                 line = self.rewrite_line(respell(&line, home), home, depth)?;
             }
+            if self.adoption == Adoption::OverlayClone && is_mount(&line) {
+                line = self.mount_in_overlay(&line)?;
+            }
             rewritten.extend(line);
         }
         Ok(rewritten)
+    }
+
+    /// Makes the target of a mount relative, and refuses a source in the root file system.
+    fn mount_in_overlay(&self, line: &[u8]) -> io::Result<Vec<u8>> {
+        let root = self.to.join("rootfs");
+        let line = Self::with_relative_target(line, &root);
+        match named_below(&line, &root).first() {
+            Some(source) => Err(io::Error::other(format!(
+                "a mount would need {}, which an overlay lacks: move its source out of the root file system, or make a full copy",
+                source.display()
+            ))),
+            None => Ok(line),
+        }
     }
 
     /// liblxc skips a mount whose target is in the original's root file system.
@@ -170,7 +194,7 @@ impl<'a> Copier<'a> {
             if self.note(home, path, key, depth)? {
                 let home = at.start..at.start + spelled(home).as_os_str().len();
                 line.splice(home, spelled(self.to).into_os_string().into_vec());
-            } else if self.adoption == Adoption::Clone {
+            } else if self.adoption.is_clone() {
                 // The clone must not need a link in the original's directory.
                 line.splice(
                     at,
@@ -189,7 +213,7 @@ impl<'a> Copier<'a> {
             return Ok(false);
         }
         let (source, top) = (home.join(path), path.iter().next());
-        if self.adoption == Adoption::Clone && path.starts_with("snaps") {
+        if self.adoption.is_clone() && path.starts_with("snaps") {
             let text = format!(
                 "{} is in a snapshot, and a clone gets no snapshots: copy it elsewhere, and configure that path",
                 source.display()
@@ -242,7 +266,7 @@ impl<'a> Copier<'a> {
         let is_link = real
             .strip_prefix(real_home)
             .is_ok_and(|path| home.join(path) != source);
-        if is_link && self.adoption == Adoption::Clone {
+        if is_link && self.adoption.is_clone() {
             let (source, real) = (source.display(), real.display());
             let text = format!(
                 "{source} is a link to {real}, which the clone would share: configure that path instead"

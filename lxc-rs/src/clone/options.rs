@@ -61,7 +61,7 @@ impl CloneOptions {
         self
     }
 
-    /// Copies file by file instead of taking a snapshot.
+    /// Copies file by file instead of taking a snapshot. The copy of an overlay still shares its lower layer.
     pub fn copy(mut self) -> Self {
         self.copy = true;
         self

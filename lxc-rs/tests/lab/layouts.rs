@@ -41,6 +41,7 @@ fn containers_with_other_layouts_are_copied_and_destroyed_on_a_node() {
         "named_paths::inner_a_copy_mounts_from_its_own_root_file_system",
         "named_paths::inner_a_copy_keeps_a_mount_into_a_root_file_system_with_another_name",
         "named_paths::inner_a_clone_is_refused_if_it_would_mount_from_a_snapshot",
+        "named_paths::inner_an_overlay_clone_has_the_mounts_of_its_original_or_is_refused",
         "named_paths::inner_a_rename_is_refused_if_it_would_break_a_link",
         "named_paths::inner_a_relative_link_among_includes_leads_to_the_same_file_in_a_copy",
     ];

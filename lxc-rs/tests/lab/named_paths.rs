@@ -143,3 +143,34 @@ fn inner_a_relative_link_among_includes_leads_to_the_same_file_in_a_copy() {
         assert_eq!(copy.config_item("lxc.start.delay").unwrap().unwrap(), "7");
     }
 }
+
+#[test]
+#[ignore = "runs inside a node"]
+fn inner_an_overlay_clone_has_the_mounts_of_its_original_or_is_refused() {
+    let store = store("overlay-mounts");
+    let original = create(&store, "m1");
+    let file = original.config_file();
+    write(&file, &read(&file).replace("= btrfs:", "= dir:"));
+    let rootfs = original.dir().join("rootfs");
+    let subvolume = rootfs.with_file_name("subvolume");
+    fs::rename(&rootfs, &subvolume).unwrap();
+    oracle(
+        "cp",
+        &["-a", subvolume.to_str().unwrap(), rootfs.to_str().unwrap()],
+    );
+    write(&original.dir().join("data/f"), "data");
+    let overlay = CloneOptions::new().snapshot_by("overlay");
+
+    let line = "lxc.mount.entry = @/data @/rootfs/tmp none bind 0 0\n";
+    let original = configured(&original, line);
+    let clone = done(original.clone_to(name("m2"), &overlay, LONG));
+    start(&clone);
+    assert_eq!(sh(&clone, "cat /tmp/f"), "data");
+    stop(&clone);
+
+    let line = "lxc.mount.entry = @/rootfs/etc tmp none bind 0 0\n";
+    let refused = configured(&original, line).clone_to(name("m3"), &overlay, LONG);
+    let error = refused.unwrap_err();
+    assert!(error.to_string().contains("rootfs/etc"), "{error}");
+    assert!(!error.may_have_taken_effect());
+}
