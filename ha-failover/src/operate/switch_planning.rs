@@ -212,7 +212,7 @@ fn open_release(resource: &Resource, states: Vec<NodeState>, to: &str) -> Option
     let request = Request::Release {
         to: Some(to.to_owned()),
         peer_placement: Some(digest_of(&target.placement)),
-        peer_armed: Armed::NotAsked,
+        peer_armed: Armed::No(format!("{to} is already active")),
     };
     let is_source = |s: &NodeState| s.node != to && s.was_interrupted_in("release");
     let source = states.into_iter().find(is_source)?;
