@@ -129,7 +129,8 @@ impl<'a> Copier<'a> {
             for home in self.homes {
                 line = self.rewrite_line(respell(&line, home), home, depth)?;
             }
-            if self.adoption == Adoption::OverlayClone && is_mount(&line) {
+            let is_comment = line.trim_ascii_start().starts_with(b"#");
+            if self.adoption == Adoption::OverlayClone && is_mount(&line) && !is_comment {
                 line = self.mount_in_overlay(&line)?;
             }
             rewritten.extend(line);
@@ -143,7 +144,7 @@ impl<'a> Copier<'a> {
         let line = Self::with_relative_target(line, &root);
         match named_below(&line, &root).first() {
             Some(source) => Err(io::Error::other(format!(
-                "a mount would need {}, which an overlay lacks: move its source out of the root file system, or make a full copy",
+                "a mount would need {}, which an overlay lacks: move its source out of the root file system",
                 source.display()
             ))),
             None => Ok(line),

@@ -161,7 +161,8 @@ fn inner_an_overlay_clone_has_the_mounts_of_its_original_or_is_refused() {
     write(&original.dir().join("data/f"), "data");
     let overlay = CloneOptions::new().snapshot_by("overlay");
 
-    let line = "lxc.mount.entry = @/data @/rootfs/tmp none bind 0 0\n";
+    let line = "lxc.mount.entry = @/data @/rootfs/tmp none bind 0 0\n\
+        # lxc.mount.entry = @/rootfs/etc mnt none bind 0 0\n";
     let original = configured(&original, line);
     let clone = done(original.clone_to(name("m2"), &overlay, LONG));
     start(&clone);
