@@ -178,13 +178,14 @@ fuzzing() {
 declare -A mutated=(
     [decide]=drbd-nl/src/model [merge]=drbd-nl/src/model [decode]=drbd-nl/src/message [watch]=drbd-nl/src [wait]=drbd-nl/src
     [retention]=btrfs-ops/src
-    [takeover]=ha-failover/src/planner [ownership]=ha-failover/src/model [exec]=ha-failover/src
+    [takeover]=failover/ha-failover/src/planner [ownership]=failover/ha-failover/src/model [exec]=failover/ha-failover/src
 )
 
 # Of the changes that cargo-mutants makes to what decides and decodes, the tests have to notice nine in ten.
 mutants() {
     command -v cargo-mutants >/dev/null || cargo install -q --locked cargo-mutants || return
-    local crate=${mutated[$1]%%/*} out=$target/mutants-$1 tests=(-C=--lib) caught missed
+    local directory=${mutated[$1]%%/src*}
+    local crate=${directory##*/} out=$target/mutants-$1 tests=(-C=--lib) caught missed
     [ "$crate" != drbd-nl ] || tests+=(-C=--test={transcripts,scripted,fake})
     rm -rf "$out"
     # It copies the tree, and without --gitignore also what the part fuzz builds and removes beside it.

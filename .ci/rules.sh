@@ -20,9 +20,9 @@ forbid() {
 rules() {
     local failed=0
     forbid 'a library runs a tool that the project replaces' \
-        '/Command::new\("(drbd|lxc-|btrfs")/ { found() }' '*/src/*.rs' ':!uml-lab' ':!testing/testkit' || failed=1
+        '/Command::new\("(drbd|lxc-|btrfs")/ { found() }' '*/src/*.rs' ':!testing/uml-lab' ':!testing/testkit' || failed=1
     forbid 'these macros panic on a closed pipe; use tools::answer or tools::complain' \
-        '!tests && /print(ln)?!\(/ { found() }' 'tools/src/*.rs' 'ha-*/src/*.rs' ':!ha-arbiter/src/check*' ':!ha-failover/src/sim*' || failed=1
+        '!tests && /print(ln)?!\(/ { found() }' 'failover/tools/src/*.rs' 'failover/ha-*/src/*.rs' ':!failover/ha-arbiter/src/check*' ':!failover/ha-failover/src/sim*' || failed=1
     forbid '`#[deprecated]` has no effect on a re-export; deprecate a type alias or a function' '
         /^ *pub use / && deprecated { found() }
         !/^ *#\[/ { deprecated = 0 }
@@ -39,11 +39,11 @@ rules() {
         FNR == 1 { p1 = p2 = p3 = "" }
         !tests && /(mounts::(mount_btrfs|(try_)?unmount|mkfs_btrfs(_with)?)|modules::(load|set_parameter)|partitions::(create_single|grow)|drbd_md::(create|wipe|apply_activity_log|move_after_grow)|arp::announce|btrfs_ops::(delete_path|delete_nested_path|resize)|files::(make_dir|open)|fs::remove_file)\(|\.(snapshot_path|snapshot_nested|commit|shutdown|write_ledger|secondary)\(|container\.(start|stop)\(|drbd\.run\(|record\.write\(/ &&
             ($0 p1 p2 p3) !~ /(change|tidy)\(/ { found() }
-        { p3 = p2; p2 = p1; p1 = $0 }' 'ha-failover/src/node/*.rs' ':!ha-failover/src/node/'{armed,confirmation/exchange}.rs || failed=1
+        { p3 = p2; p2 = p1; p1 = $0 }' 'failover/ha-failover/src/node/*.rs' ':!failover/ha-failover/src/node/'{armed,confirmation/exchange}.rs || failed=1
     # These crates write users' data: with private modes, exclusively, and never through a symbolic link.
     forbid 'a file or directory is created without node_ops::files' \
         '!tests && /File::create|(^|[^_])fs::(write|copy|create_dir)|DirBuilder|\.create(_new)?\(true\)/ { found() }' \
-        'ha-*/src/*.rs' 'node-ops/src/*.rs' 'tools/src/*.rs' ':!node-ops/src/files.rs' || failed=1
+        'failover/ha-*/src/*.rs' 'system/node-ops/src/*.rs' 'failover/tools/src/*.rs' ':!system/node-ops/src/files.rs' || failed=1
     forbid 'a file is created or overwritten through a symbolic link' \
         '!tests && /File::create\(|fs::write\(|\.create\(true\)/ { found() }' 'btrfs-ops/src/*.rs' 'lxc-rs/src/*.rs' || failed=1
     # These read and write what a container or an archive controls. Only `Dir::open` and `Subvolume::open` take a path.
@@ -51,9 +51,9 @@ rules() {
     forbid 'files of a container are reached by a path; use confined-fs' \
         '!tests && /(^|[^_a-z])fs::[a-z]|File::(open|options|create)|OpenOptions|files::(replace|open|create|Replacement)|_path\(.*Options|l?chown\(|\.(exists|canonicalize|symlink_metadata|read_dir|read_link)\(\)/ &&
             !/^use / { found() }' \
-        'ha-container/src/*.rs' ':!ha-container/src/'{usage,outside,archive/input}.rs lxc-rs/src/{shift,tree}.rs \
-        btrfs-ops/src/nested.rs 'ha-failover/src/node/snapshots/*.rs' ha-failover/src/node/containers/{create,delete}.rs \
-        ha-admin/src/server/container{,/guest}.rs 'ha-backup/src/restore*.rs' ha-backup/src/{collect,parts,staging}.rs || failed=1
+        'failover/ha-container/src/*.rs' ':!failover/ha-container/src/'{usage,outside,archive/input}.rs lxc-rs/src/{shift,tree}.rs \
+        btrfs-ops/src/nested.rs 'failover/ha-failover/src/node/snapshots/*.rs' failover/ha-failover/src/node/containers/{create,delete}.rs \
+        failover/ha-admin/src/server/container{,/guest}.rs 'failover/ha-backup/src/restore*.rs' failover/ha-backup/src/{collect,parts,staging}.rs || failed=1
     return $failed
 }
 
@@ -65,12 +65,13 @@ shell_scripts() {
 
 # Each library can be published as it is: texts, licences, a version for each dependency. Only a repository is not named yet.
 crates() {
-    local crate version said options=()
+    local crate directory version said options=()
     version=$(sed -nE 's/^version = "([0-9]+\.[0-9]+).*/\1/p' Cargo.toml)
-    for crate in $(sed -nE 's/^([a-z-]+) = \{ path = .*/\1/p' Cargo.toml); do
-        cmp "$crate/LICENSE-MIT" LICENSE-MIT && cmp "$crate/LICENSE-APACHE" LICENSE-APACHE || return
-        grep -qE "^$crate = .*\"$version\"" "$crate/README.md" ||
-            { echo "$crate/README.md does not show how to depend on version $version" && return 1; }
+    for directory in $(sed -nE 's/^[a-z-]+ = \{ path = "([^"]+)".*/\1/p' Cargo.toml); do
+        crate=${directory##*/}
+        cmp "$directory/LICENSE-MIT" LICENSE-MIT && cmp "$directory/LICENSE-APACHE" LICENSE-APACHE || return
+        grep -qE "^$crate = .*\"$version\"" "$directory/README.md" ||
+            { echo "$directory/README.md does not show how to depend on version $version" && return 1; }
         options+=(-p "$crate")
     done
     said=$(cargo package --no-verify --exclude-lockfile --allow-dirty "${options[@]}" 2>&1) || { echo "$said" && return 1; }

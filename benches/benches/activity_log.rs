@@ -5,7 +5,7 @@
 //!
 //! `cargo bench -p benches --bench activity_log`
 
-#[path = "../../drbd-md/tests/common/log.rs"]
+#[path = "../../system/drbd-md/tests/common/log.rs"]
 #[allow(dead_code, reason = "shared with drbd-md's tests")]
 mod log;
 

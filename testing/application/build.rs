@@ -8,12 +8,12 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::{env, fs};
 
-/// Each crate, and how the commands of the tools that it replaces begin.
+/// The directory of each crate, and how the commands of the tools that it replaces begin.
 const CRATES: [(&str, &str); 4] = [
     ("drbd-nl", "drbd"),
     ("lxc-rs", "lxc-"),
     ("btrfs-ops", "btrfs "),
-    ("ha-failover", "failover "),
+    ("failover/ha-failover", "failover "),
 ];
 
 fn first_word(text: &str) -> &str {
@@ -55,12 +55,15 @@ fn examples_of<'a>(source: &'a str, tool: &str) -> Vec<(&'a str, String)> {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut table = String::from("&[\n");
-    for (name, tool) in CRATES {
-        println!("cargo::rerun-if-changed=../../{name}/src");
-        for file in glob::glob(&format!("../../{name}/src/**/*.rs"))? {
+    for (directory, tool) in CRATES {
+        let name = directory.trim_start_matches("failover/");
+        println!("cargo::rerun-if-changed=../../{directory}/src");
+        for file in glob::glob(&format!("../../{directory}/src/**/*.rs"))? {
             let file = file?;
             let module = file.with_extension("");
-            let module = module.strip_prefix(format!("../../{name}/src"))?.display();
+            let module = module
+                .strip_prefix(format!("../../{directory}/src"))?
+                .display();
             for (item, code) in examples_of(&fs::read_to_string(&file)?, tool) {
                 writeln!(
                     table,

@@ -1,9 +1,9 @@
 //! Builds the recorder, which takes the place of each program that must not be called.
 
-#[path = "../../tools/build_static.rs"]
+#[path = "../../failover/tools/build_static.rs"]
 mod build_static;
 
 fn main() {
-    println!("cargo::rerun-if-changed=../../tools/build_static.rs");
+    println!("cargo::rerun-if-changed=../../failover/tools/build_static.rs");
     build_static::build("recorder");
 }

@@ -25,7 +25,7 @@ pub const LEDGER: &str = "/nonexistent/ledger.json";
 
 /// What node1 sees while it serves: with two nodes, and with three.
 pub static HERE: LazyLock<[Status; 2]> = LazyLock::new(|| {
-    let two = include_str!("../../../ha-failover/examples/placement.toml");
+    let two = include_str!("../../../failover/ha-failover/examples/placement.toml");
     let third = "\n[[resource.node]]\nname = \"node3\"\naddress = \"10.0.254.3\"\n[resource.fence]";
     [two, &two.replace("\n[resource.fence]", third)].map(|text| {
         let resource = &Placement::parse(text, "fuzz.toml").unwrap().resources[0];

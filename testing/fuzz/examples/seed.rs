@@ -15,7 +15,7 @@ use serde_json::Value;
 
 #[path = "seed/grouped.rs"]
 mod grouped;
-#[path = "../../../uml-lab/src/protocol.rs"]
+#[path = "../../uml-lab/src/protocol.rs"]
 mod protocol;
 #[path = "../../../btrfs-ops/tests/lab/samples.rs"]
 mod samples;
@@ -139,7 +139,7 @@ fn files() -> Result<()> {
     }
     put("drbd_conf", include_bytes!("nine.conf"))?;
     for file in [
-        "../ha-failover/examples/placement.toml",
+        "../failover/ha-failover/examples/placement.toml",
         "story/stage/placement.toml",
         "story/stage/placement-full.toml",
     ] {

@@ -4,7 +4,7 @@
 use libfuzzer_sys::fuzz_target;
 use protocol::{Deframer, FromKeeper, Message, Setup, ToKeeper, ToLab, ToNode};
 
-#[path = "../../../uml-lab/src/protocol.rs"]
+#[path = "../../uml-lab/src/protocol.rs"]
 mod protocol;
 
 fn stream<M: Message + PartialEq + std::fmt::Debug>(data: &[u8]) {

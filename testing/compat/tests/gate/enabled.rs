@@ -235,7 +235,7 @@ fn systemd_units_enabled_by_a_release_are_still_shipped() {
         assert!(!units.is_empty());
         for unit in units.lines() {
             current.source_file(
-                &["tools/systemd", "statusd/systemd"],
+                &["failover/tools/systemd", "failover/statusd/systemd"],
                 &unit.replace("@r0", "@"),
             );
         }

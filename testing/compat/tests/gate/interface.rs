@@ -1,4 +1,4 @@
-//! Crate folders and features, exit statuses, codes, metrics, alerts, routes and the OCF agent, one fact per line of `interface.txt`.
+//! Crates and features, exit statuses, codes, metrics, alerts, routes and the OCF agent, one fact per line of `interface.txt`.
 //!
 //! The same function describes a release and the current build. Lines may be added, but none may disappear.
 
@@ -41,7 +41,10 @@ pub(crate) fn describe(build: &Build) -> BTreeSet<String> {
     for row in rows(&build.source_file(&REFERENCE, "metrics.md")) {
         lines.insert(format!("metric {} {} {{{}}}", row[0], row[1], row[2]));
     }
-    for line in build.source_file(&["statusd"], "alerts.yml").lines() {
+    for line in build
+        .source_file(&["failover/statusd"], "alerts.yml")
+        .lines()
+    {
         lines.extend(
             line.split_once("- alert: ")
                 .map(|(_, name)| format!("alert {name}")),
@@ -61,7 +64,7 @@ pub(crate) fn describe(build: &Build) -> BTreeSet<String> {
     lines
 }
 
-/// The folder and the features of each library, which a `path` dependency names.
+/// The name and the features of each library, which a dependency by git URL names.
 fn crates(build: &Build) -> Vec<String> {
     let manifest = |folder: &str| -> toml::Table {
         read(build.source.join(folder).join("Cargo.toml"))
@@ -74,10 +77,10 @@ fn crates(build: &Build) -> Vec<String> {
         .values()
         .filter_map(|one| one.get("path")?.as_str());
     let mut lines = Vec::new();
-    for folder in folders.chain(["tools"]) {
+    for folder in folders.chain(["failover/tools"]) {
         let manifest = manifest(folder);
         let name = manifest["package"]["name"].as_str().unwrap();
-        lines.push(format!("crate {name} in {folder}"));
+        lines.push(format!("crate {name}"));
         let features = manifest.get("features").and_then(toml::Value::as_table);
         let features = features.into_iter().flat_map(toml::Table::keys);
         let stable = features.filter(|feature| !feature.starts_with("unstable-"));
@@ -133,7 +136,7 @@ fn gate_detects_a_changed_interface_line_of_each_kind() {
     let released = read(frozen(last_release()).join("interface.txt"));
     let current = describe(&Build::current());
     for (from, to) in [
-        ("crate ha-admin in ha-admin", "crate ha-admin in admin"),
+        ("crate ha-admin", "crate admin"),
         ("feature ha-agent/dlopen", "feature ha-agent/dynamic"),
         ("exit backup 6", "exit backup 7"),
         ("code no-disk", "code diskless"),

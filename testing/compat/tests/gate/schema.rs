@@ -157,7 +157,8 @@ fn json_schemas_keep_every_field_and_type_of_the_last_release() {
     let mut all = Vec::new();
     for file in files.map(Result::unwrap) {
         let name = file.file_name().into_string().unwrap();
-        let current = Build::current().source_file(&["tools/schema", "statusd/schema"], &name);
+        let current = Build::current()
+            .source_file(&["failover/tools/schema", "failover/statusd/schema"], &name);
         all.extend(breaks(
             &name,
             &read_json(file.path()),

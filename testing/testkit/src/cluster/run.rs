@@ -14,7 +14,7 @@ use crate::workspace::read_workspace_file;
 const STATUS: [i32; 5] = [0, 10, 11, 12, 13];
 
 static SCHEMA: LazyLock<Value> = LazyLock::new(|| {
-    serde_json::from_str(read_workspace_file("tools/schema/failover.json")).unwrap()
+    serde_json::from_str(read_workspace_file("failover/tools/schema/failover.json")).unwrap()
 });
 
 /// The output of one run of `failover --json`.
