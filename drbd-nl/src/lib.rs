@@ -177,8 +177,7 @@ mod wait;
 mod watch;
 mod workers;
 
-// Internals, public because 0.1 exported them. They cannot be `#[deprecated]`:
-// the types that the root re-exports from them would inherit the attribute.
+// The internals, which the feature `unstable-wire` documents.
 #[cfg_attr(not(feature = "unstable-wire"), doc(hidden))]
 pub mod codec;
 #[cfg_attr(not(feature = "unstable-wire"), doc(hidden))]

@@ -121,18 +121,6 @@ impl<T: Transport + AsFd> Updates<T> {
         poll_fn(|cx| self.poll_update(cx)).await
     }
 
-    /// Like [`Updates::recv`]. The result is never `None`.
-    ///
-    /// # Errors
-    /// As [`Watcher::next_update`].
-    #[deprecated(since = "0.2.3", note = "use `recv`, which returns no `Option`")]
-    pub async fn next_update(&mut self) -> Result<Option<Update>>
-    where
-        T: Unpin,
-    {
-        self.recv().await.map(Some)
-    }
-
     /// As [`Watcher::wait_for`].
     ///
     /// Cancel-safe: the updates that were read are in the model.

@@ -205,13 +205,6 @@ impl ConfigChecker {
         self.library.is_some()
     }
 
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.2", note = "use `checks_values`")]
-    #[must_use]
-    pub fn judges_values(&self) -> bool {
-        self.checks_values()
-    }
-
     pub(crate) fn findings(&self, config: &ConfigFile) -> Vec<Finding> {
         let numbers = Numbers::of(config, &self.root);
         let mut bench = Bench::new(self.library.as_ref());

@@ -88,16 +88,6 @@ impl Container {
         Self::open_for("open", lxcpath, name)
     }
 
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.2", note = "use `open`, which does the same")]
-    pub fn locate<N>(lxcpath: &LxcPath, name: N) -> Result<Self>
-    where
-        N: TryInto<ContainerName>,
-        N::Error: Into<Error>,
-    {
-        Self::open(lxcpath, name)
-    }
-
     pub(crate) fn open_for(
         call: &'static str,
         lxcpath: &LxcPath,
@@ -154,13 +144,6 @@ impl Container {
     pub fn with_prepared(mut self, prepared: PreparedCall) -> Self {
         self.prepared = Mutex::new(Some(prepared));
         self
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.2", note = "use `with_prepared`")]
-    #[must_use]
-    pub fn with_ahead(self, prepared: PreparedCall) -> Self {
-        self.with_prepared(prepared)
     }
 
     /// The name.

@@ -19,7 +19,6 @@ use crate::idmap::IdMap;
 use crate::log::{LogLevel, LogLine};
 use crate::partial::free_name;
 use crate::path::{ContainerName, LxcPath};
-use crate::populate::{BoxError, Populate};
 use crate::rootfs;
 use crate::runner::Next;
 use crate::shift::shift;
@@ -27,6 +26,10 @@ use crate::state::Outcome;
 use crate::sys::Object;
 use crate::tree;
 use crate::wire::{Edit, Event, Filled, Owner, Reply, Verb};
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+/// The caller's code that fills a new root file system.
+type Populate<'a> = Box<dyn FnOnce(&Path) -> std::result::Result<(), BoxError> + Send + 'a>;
 
 /// The restrictions of LXC's package, and its changes to them for a user namespace.
 const COMMON: &str = "/usr/share/lxc/config/common.conf";
@@ -90,30 +93,13 @@ impl<'a> CreateSpec<'a> {
         self
     }
 
-    /// Like [`populate_send`](Self::populate_send), for a closure that is not `Send`. On another
-    /// thread, [`Container::create`] fails with [`ErrorKind::InvalidInput`] and the closure is
-    /// leaked.
-    #[deprecated(
-        since = "0.2.3",
-        note = "use `populate_send`; this one fails at run time if the specification changes threads"
-    )]
-    pub fn populate<E: Into<BoxError>>(
-        mut self,
-        with: impl FnOnce(&Path) -> std::result::Result<(), E> + 'a,
-    ) -> Self {
-        self.populate = Some(Populate::local(|rootfs| with(rootfs).map_err(Into::into)));
-        self
-    }
-
     /// Calls `with` to fill the root file system, after the tree if there is one. If it fails,
     /// everything is removed again.
     pub fn populate_send<E: Into<BoxError>>(
         mut self,
         with: impl FnOnce(&Path) -> std::result::Result<(), E> + Send + 'a,
     ) -> Self {
-        self.populate = Some(Populate::sendable(|rootfs| {
-            with(rootfs).map_err(Into::into)
-        }));
+        self.populate = Some(Box::new(|rootfs| with(rootfs).map_err(Into::into)));
         self
     }
 }
@@ -212,14 +198,6 @@ impl Container {
             deadline,
             prepared: None,
         };
-        let populate = populate.map(|mut populate| {
-            let detail =
-                "the closure of CreateSpec::populate belongs to another thread; use populate_send";
-            populate
-                .take()
-                .ok_or_else(|| call.error(ErrorKind::InvalidInput, detail))
-        });
-        let populate = populate.transpose()?;
         if !lxcpath.is_btrfs()? {
             let detail = "the lxcpath is not on a Btrfs file system, so there can be no subvolume";
             return Err(call.error(ErrorKind::NotBtrfs, detail));

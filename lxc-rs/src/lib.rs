@@ -151,7 +151,6 @@ mod ownership;
 pub mod partial;
 mod path;
 mod paths_in_text;
-mod populate;
 mod prepared;
 mod reaper;
 mod rename;
@@ -202,19 +201,6 @@ pub use state::{Outcome, State, Unknown};
 pub use stats::{CpuStats, IoStats, MemoryStats, NetworkStats, Stats};
 pub use sys::Version;
 pub use template::{Backing, Template};
-
-// Released names. Those of enums are re-exports, which cannot warn: a deprecated alias would break `use Old::*`.
-#[doc(hidden)]
-pub use self::ChangeKind as Now;
-#[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `ConfigChecker`")]
-pub type Judge = ConfigChecker;
-#[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `ContainerSummary`")]
-pub type Known = ContainerSummary;
-#[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `PreparedCall`")]
-pub type Ahead = PreparedCall;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

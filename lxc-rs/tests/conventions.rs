@@ -100,7 +100,7 @@ fn a_rename_that_fails_half_way_may_have_taken_effect() {
 }
 
 #[test]
-fn create_on_another_thread_refuses_a_populate_closure_that_is_not_send() {
+fn specification_with_a_populate_closure_can_move_to_another_thread() {
     let (_dir, m1) = stopped_container();
     let create = |spec: CreateSpec<'static>| {
         let store = m1.lxcpath().clone();
@@ -108,9 +108,6 @@ fn create_on_another_thread_refuses_a_populate_closure_that_is_not_send() {
         thread.join().unwrap().unwrap_err().kind()
     };
     let spec = || CreateSpec::new(m1.name().clone());
-    #[expect(deprecated, reason = "released programs still call it")]
-    let local = spec().populate(|_| io::Result::Ok(()));
-    assert_eq!(create(local), ErrorKind::InvalidInput);
     let sendable = spec().populate_send(|_| io::Result::Ok(()));
     assert_eq!(create(sendable), create(spec()));
 }

@@ -21,10 +21,6 @@ pub(crate) use nlmsg::{NLM_F_MULTI, NLMSG_DONE, NLMSG_ERROR};
 use crate::error_debug;
 use std::fmt;
 
-#[doc(hidden)]
-#[deprecated(since = "0.2.0", note = "`GenlHeader` decodes the header")]
-pub const GENL_HDRLEN: usize = 4;
-
 /// Alignment of netlink messages and attributes (`NLMSG_ALIGNTO`, `NLA_ALIGNTO`).
 pub(crate) const ALIGN: usize = 4;
 

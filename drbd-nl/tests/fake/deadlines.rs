@@ -341,8 +341,6 @@ fn every_function_with_a_timeout_is_covered_by_the_timeout_test() {
     // Their durations are no timeouts.
     found.remove("decide.rs since");
     found.remove("watch.rs set_patience");
-    // It is deprecated, and only calls `recv`.
-    found.remove("stream.rs next_update");
     let listed = REQUESTS.iter().chain(WAITS).map(|row| row.0.to_owned());
     assert_eq!(found, listed.collect());
 }

@@ -50,7 +50,6 @@
 mod agent;
 #[cfg(test)]
 mod check;
-mod compat;
 mod engine;
 mod error;
 #[cfg(feature = "etcd")]
@@ -71,14 +70,6 @@ pub use memory::Memory;
 pub use node::{Members, Node, Nodes};
 pub use record::{Lease, Record, Revision, Swap, VersionedRecord};
 pub use refused::Refused;
-
-// Earlier releases used these type names, so they must keep working.
-#[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `Config`")]
-pub type Setup = Config;
-#[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `VersionedRecord`")]
-pub type Seen = VersionedRecord;
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

@@ -20,17 +20,6 @@ use std::time::Duration;
 
 pub use counted::{Counted, Pair};
 
-// Earlier releases used these names. The enums are re-exported, without a deprecation warning,
-// because a type alias would break `use Old::*`.
-#[doc(hidden)]
-pub use self::{Action as Turn, WaitReason as Why};
-#[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `Config`")]
-pub type Setup = Config;
-#[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `Observation`")]
-pub type Sight = Observation;
-
 /// The delay after DRBD first refuses a promotion. It doubles with each further refusal.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 

@@ -110,7 +110,6 @@ pub use model::facts;
 #[doc(hidden)]
 pub use {
     base::{human, threads},
-    compat::v0_1::*,
     control::{disarmed, pacemaker},
     model::{action, quorum, readiness, recovery, replica},
     node::{managers, probe, silence},
@@ -151,17 +150,6 @@ pub use state::drills::LastDrill;
 pub use state::lock::Lock;
 pub use state::maintenance::Maintenance;
 pub use status::{Status, Verdict};
-
-// Released names. Those of enums are re-exports, which cannot warn: a deprecated alias would break `use Old::*`.
-#[doc(hidden)]
-pub use self::EventKind as What;
-#[doc(hidden)]
-pub use self::Irreversible as Lasting;
-#[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `PeerReport`")]
-pub type PeerSays = PeerReport;
-#[doc(hidden)]
-pub use self::WhatIf as Suppose;
 
 // Runs plans step by step, in tests of programs that use this crate.
 #[cfg(any(test, feature = "testing"))]

@@ -82,11 +82,6 @@ pub use snapshots::{relocated_snapshot_record, snapshot_directory, snapshot_name
 pub use space::{SpaceReport, SpaceRow};
 pub(crate) use state_files::purge_secrets;
 
-// Released names.
-#[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `LocalState`")]
-pub type Glance = LocalState;
-
 /// Where a takeover sets its [`marker`] for the kernel's fence-peer handler.
 pub const FENCED_DIR: &str = runtime_path!("fenced");
 

@@ -67,11 +67,3 @@ pub use power::power;
 pub use single::{create_container, plan, plan_create_container, run, wait_sync};
 pub use switch::{plan_switch, plan_switch_from, switch, switch_from};
 pub use takeover_all::{plan_takeover_all, takeover_all};
-
-// Released names. Those of enums are re-exports, which cannot warn: a deprecated alias would break `use Old::*`.
-#[doc(hidden)]
-pub use self::Eligibility as Standing;
-#[doc(hidden)]
-pub use self::EventKind as What;
-#[doc(hidden)]
-pub use self::SupervisorMessage as Word;

@@ -26,11 +26,6 @@ use crate::state::ledger::{Current, Ledger, OwnerRecord};
 pub use simulator::Simulator;
 pub use world::{SimFencer, SimWorld};
 
-// Released names.
-#[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `Model`")]
-pub type Cluster = Model;
-
 /// When simulated time begins: 2000-01-01.
 const START: jiff::Timestamp = jiff::Timestamp::constant(946_684_800, 0);
 const SIZE: u64 = 1 << 30;

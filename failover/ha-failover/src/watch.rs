@@ -25,20 +25,6 @@ use changes::ChangeDetector;
 use peers::Querier;
 pub use snapshot::{Resync, Snapshot, Store};
 
-// Released names.
-#[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `Counters`")]
-pub type Figures = Counters;
-#[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `Resync`")]
-pub type Sync = Resync;
-#[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `Snapshot`")]
-pub type Picture = Snapshot;
-#[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `Update`")]
-pub type Look = Update;
-
 /// The interval between two updates.
 const LOCAL_POLL: Duration = Duration::from_secs(1);
 /// The interval between the peers' responses and the next query, after a change.

@@ -7,8 +7,6 @@
 )]
 
 #[cfg(feature = "agent")]
-pub mod agent;
-#[cfg(feature = "agent")]
 pub mod agent_log;
 
 use std::ffi::OsString;
@@ -17,14 +15,12 @@ use std::path::Path;
 use std::process::ExitCode;
 
 pub mod complete;
-pub mod conf_handlers;
 pub mod doctor;
 pub mod drbd_helper;
 pub mod drill;
 pub mod failpoint;
 pub mod journal;
 pub mod man;
-pub mod pacemaker;
 
 pub use drill::{picture, workload};
 pub use ha_failover::drbd_helper::{HANDLERS, INSIDE_HANDLER};
@@ -127,23 +123,4 @@ pub fn version(program: &str) -> String {
         "{program} {}{commit}\nDRBD module {drbd}\nliblxc {liblxc}",
         env!("CARGO_PKG_VERSION")
     )
-}
-
-// Forwards for release 0.1.
-
-#[doc(hidden)]
-#[deprecated(since = "0.2.0", note = "use `ha_failover::node::FENCED_DIR`")]
-pub const FENCED_DIR: &str = ha_failover::node::FENCED_DIR;
-
-#[doc(hidden)]
-#[deprecated(since = "0.2.0", note = "use `ha_failover::node::SPLIT_BRAIN_DIR`")]
-pub const SPLIT_BRAIN_DIR: &str = ha_failover::node::SPLIT_BRAIN_DIR;
-
-#[doc(hidden)]
-#[deprecated(since = "0.2.0", note = "use `asked_by_packages`")]
-#[must_use]
-pub fn man_pages(program: clap::Command) -> Option<ExitCode> {
-    let arguments: Vec<_> = std::env::args_os().skip(1).collect();
-    let (first, rest) = arguments.split_first()?;
-    (first == "--man-pages").then(|| man::write_pages(program, &[], rest))
 }

@@ -1,23 +1,14 @@
 //! The released library of `tools`. Much of it is re-exported from other crates, which `cargo semver-checks` cannot follow.
 
-use std::net::IpAddr;
-use std::os::unix::net::UnixStream;
-use std::path::Path;
-use std::time::Duration;
-
-use ha_failover::{Cluster, Fencer, Placement};
+use ha_failover::{Cluster, Placement};
 use tools::journal::{BACKUP, DOCTOR, FAILOVER, Records};
-use tools::pacemaker::{self, DIR, Fencing, Managed, Restarts, Standing};
 use tools::picture::{Node, OPEN, Picture, Service, State};
 use tools::workload::client::{Tell, write};
 use tools::workload::newest::{Newest, accept};
 use tools::workload::verdict::{History, Report, Verdict};
 use tools::workload::{PROGRAM, record::Record};
-use tools::{FENCED_DIR, SPLIT_BRAIN_DIR, man_pages};
 use tools::{HANDLERS, INSIDE_HANDLER, exit::DONE, fence_peer};
-use tools::{agent, asked_by_packages, man, without_suggestions};
-
-type Result<T> = std::result::Result<T, String>;
+use tools::{asked_by_packages, man, without_suggestions};
 
 const _: () =
     assert!(fence_peer::NOT_FENCED == 1 && fence_peer::OUTDATED == 4 && fence_peer::FENCED == 7);
@@ -29,36 +20,6 @@ const _: fn(Cluster) -> Cluster = tools::with_own_helper;
 const _: fn(&str) -> String = tools::version;
 const _: fn(&str) -> Vec<String> = tools::complete::names;
 const _: fn(Records) = Records::begin;
-
-const _: fn(&Cluster, &str, bool) -> Result<()> = agent::forget;
-const _: fn(&Cluster, UnixStream, Option<String>) -> Result<()> = agent::run;
-
-const _: fn(&Path, &str) -> Restarts = Restarts::of;
-const _: fn(&Restarts, &str, Duration) -> Result<bool> = Restarts::begin;
-const _: fn(&Managed, &Path, &str) -> Result<()> = Managed::note;
-const _: fn(&Path, &str) -> Result<Option<Managed>> = Managed::noted;
-const _: fn(&Path, &str) -> Result<()> = Managed::forget;
-const _: fn(&Managed, &str) -> Result<Standing> = Managed::standing;
-const _: fn(&Managed, Option<IpAddr>) -> (u8, String) = Managed::fence;
-const _: fn(&Managed, &str) -> Result<()> = Managed::is_behind;
-const _: fn(&Managed, Option<&str>) -> Result<Option<String>> = Managed::is_outdated;
-const _: fn(&Managed) -> Result<Vec<(String, String)>> = Managed::outdated;
-const _: fn(&str) -> Result<()> = Managed::is_current;
-const _: fn(&str) -> Option<Result<Vec<String>>> = pacemaker::failures;
-const _: fn(Option<u32>) -> Result<()> = pacemaker::prefer;
-
-fn fencer(id: String, peer: (String, IpAddr), off: Vec<String>) -> impl Fencer {
-    let others = [peer].into();
-    let managed = Managed { id, others };
-    Fencing { managed, off }
-}
-
-fn reason(standing: Standing) -> Option<String> {
-    match standing {
-        Standing::Member | Standing::Off => None,
-        Standing::Lost(reason) => Some(reason),
-    }
-}
 
 fn draw(history: &History) -> Option<String> {
     let mut picture = Picture::of_past("node1", "r0", &[])?;
@@ -73,20 +34,16 @@ fn draw(history: &History) -> Option<String> {
 
 mod doctor_drill_and_helper {
     use std::ffi::OsStr;
-    use std::net::IpAddr;
     use std::os::unix::net::UnixStream;
 
     use ha_failover::{Cluster, Event, EventRecord};
     use tools::doctor::{self, DrbdVersion, Finding, Fix, Position, Severity};
     use tools::drill::{self, Downtime, DrillEvent, DrillOutcome, DrillReport, Phase};
     use tools::drill::{picture, workload};
-    use tools::{agent_log, conf_handlers, drbd_helper::Call, failpoint::Failpoint};
+    use tools::{agent_log, drbd_helper::Call, failpoint::Failpoint};
 
     type Log<'a> = &'a dyn Fn(&str);
 
-    const _: &str = conf_handlers::ANSWER;
-    const _: fn(&str) -> bool = conf_handlers::is_own;
-    const _: fn(&str, &str, Option<IpAddr>, u8, Log<'_>) -> Result<u8, String> = conf_handlers::run;
     const _: fn(&Cluster, UnixStream) -> ha_agent::Result<()> = agent_log::run;
     const _: fn(&str) -> Failpoint = Failpoint::new;
     const _: fn(&Failpoint, &Event) = Failpoint::observe;

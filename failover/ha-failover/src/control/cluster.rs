@@ -599,34 +599,3 @@ pub(crate) fn host_name() -> Result<String> {
         .map_err(|e| Error::new(ErrorKind::Observe, "the host name cannot be read").caused_by(e))?;
     Ok(name.to_string_lossy().into_owned())
 }
-
-/// The names of release 0.2.0.
-impl Cluster {
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.2", note = "use `with_node_name`")]
-    #[must_use]
-    pub fn named(self, name: &str) -> Self {
-        self.with_node_name(name)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.2", note = "use `with_helper`")]
-    #[must_use]
-    pub fn helped_by(self, helper: &Path) -> Self {
-        self.with_helper(helper)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.2", note = "use `with_fencer`")]
-    #[must_use]
-    pub fn fenced_by(self, fencer: impl Fencer + Send + 'static) -> Self {
-        self.with_fencer(fencer)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.2", note = "use `with_reason`")]
-    #[must_use]
-    pub fn because(self, reason: Option<String>) -> Self {
-        self.with_reason(reason)
-    }
-}

@@ -73,13 +73,6 @@ impl Report {
         Some(node_ops::shown_lines(&text).to_string())
     }
 
-    #[doc(hidden)]
-    #[deprecated(since = "0.2.2", note = "use `error_message`")]
-    #[must_use]
-    pub fn complaint(&self) -> Option<String> {
-        self.error_message()
-    }
-
     /// The prefix of messages about a failure on another node.
     fn origin(&self) -> String {
         self.peer

@@ -38,11 +38,6 @@ pub use record::{Entry, Record};
 pub use recovery::open_operation;
 use recovery::open_records;
 
-// Released names.
-#[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `HistoryEntry`")]
-pub type Past = HistoryEntry;
-
 const FILE: &str = "journal.jsonl";
 /// No operation starts in a file of this size.
 const LIMIT: u64 = 4 << 20;

@@ -257,13 +257,6 @@ impl Snapshot {
         self.at.get(11..19).unwrap_or(&self.at)
     }
 
-    /// The earlier name of [`Snapshot::same_state`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn tells(&self, other: &Snapshot) -> bool {
-        self.same_state(other)
-    }
-
     /// Compares two snapshots, ignoring ages, counters and free space.
     #[doc(hidden)]
     #[must_use]

@@ -266,7 +266,7 @@ impl<'a> Checker<'a> {
                 if let Some(setting) = handlers.get("fence-peer")
                     && !handlers
                         .text("fence-peer")
-                        .is_some_and(crate::conf_handlers::is_own)
+                        .is_some_and(ha_failover::agent::is_helper_call)
                 {
                     let helper = self
                         .placement

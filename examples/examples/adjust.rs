@@ -1,1 +1,0 @@
-../adjust.rs

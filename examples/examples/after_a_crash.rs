@@ -1,1 +1,0 @@
-../after_a_crash.rs

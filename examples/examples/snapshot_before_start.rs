@@ -1,1 +1,0 @@
-../snapshot_before_start.rs

@@ -1,1 +1,0 @@
-../take_over.rs

@@ -1,1 +1,0 @@
-../who_holds.rs
