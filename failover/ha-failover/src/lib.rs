@@ -65,7 +65,6 @@ macro_rules! runtime_path {
 }
 
 mod base;
-mod compat;
 mod confirmation;
 mod control;
 #[doc(hidden)]

@@ -169,9 +169,8 @@ impl Site {
     }
 
     /// Asks node1 as its peer would.
-    fn question(redacts: bool, ask: &str) -> String {
-        let hello =
-            json!({"hello": "ha-failover", "schema": 2, "version": "0.2.0", "redacts": redacts});
+    fn question(ask: &str) -> String {
+        let hello = json!({"hello": "ha-failover", "schema": 2, "version": "0.2.3"});
         format!(
             "printf '%s\\n' '{hello}' '{}' | {FAILOVER} serve-peer",
             json!({"ask": ask})
@@ -179,12 +178,12 @@ impl Site {
     }
 
     fn records_of_release_0_2_0(&self) {
-        // Such a peer needs the full placement, which is also what that release stored.
-        let answer = self.cluster.sh("node1", &Self::question(false, "status"));
+        let answer = self.cluster.sh("node1", &Self::question("status"));
         let status: Value = serde_json::from_str(answer.lines().nth(1).unwrap()).unwrap();
-        assert_eq!(status["canonical"]["fence"]["off"][4], MARKER);
         let mut record = status["facts"]["store"].clone();
-        record["placement"] = status["canonical"].clone();
+        // That release stored the placement with its secrets.
+        let full = ha_failover::Placement::parse(&placement(COMMAND), "test").unwrap();
+        record["placement"] = full.resource("r0").unwrap().canonical_with_secrets();
         self.put(
             "node1",
             "/srv/store1/.ha-failover/owner.json",
@@ -207,8 +206,8 @@ impl Site {
     }
 
     fn mistakes(&self) {
-        self.expect("node1", &Self::question(true, "status"), "--password=***");
-        self.expect("node1", &Self::question(true, "set-up"), "DB=masked");
+        self.expect("node1", &Self::question("status"), "--password=***");
+        self.expect("node1", &Self::question("set-up"), "DB=masked");
         self.expect(
             "node2",
             "failover plan --what-if node1=lost takeover r0",

@@ -172,7 +172,7 @@ fn preflight_faults_degrade_the_status_and_refuse_a_switchover_but_not_a_failove
     for (scene, name) in [
         (one_fault_of_each_code as fn(&Cluster), "table"),
         (every_command_notices_an_edit, "edit"),
-        (older_peers_understand_the_answers, "0.2.0"),
+        (a_peer_before_0_2_3_is_refused, "0.2.2"),
         (status_does_not_wait_for_a_slow_fence_device, "cache"),
         (a_peer_that_was_off_is_tested_again, "off"),
     ] {
@@ -298,22 +298,13 @@ fn every_command_notices_an_edit(cluster: &Cluster) {
     assert!(!status.to_string().contains("/run/new"), "{status:#}");
 }
 
-fn older_peers_understand_the_answers(cluster: &Cluster) {
+fn a_peer_before_0_2_3_is_refused(cluster: &Cluster) {
     let said = expect(cluster, "node1", "ssh node2 </dev/null", 0, "ha-failover");
     assert!(!said.contains("error"), "{said}");
-    sh(cluster, "node2", "rmdir $H/media");
-    let hello = r#"{"hello":"ha-failover","schema":2,"version":"0.2.0"}"#;
-    for ask in ["status", "set-up"] {
-        let command = format!(r#"printf '%s\n' '{hello}' '{{"ask":"{ask}"}}' | ssh node2"#);
-        let said = expect(cluster, "node1", &command, 0, "/run/host/media");
-        assert!(!said.contains(MISSING), "{said}");
-    }
-    // A peer that does not announce preflight is not asked for it.
-    let older = r#"mkdir /run/older
-        script /run/older/ssh '/usr/bin/ssh "$@" | sed -u s/\"preflight\":true,//'
-        PATH=/run/older:$PATH"#;
-    assert_ready(cluster, older);
-    sh(cluster, "node2", PROVISION);
+    let hello = r#"{"hello":"ha-failover","schema":2,"version":"0.2.2"}"#;
+    let command = format!(r#"printf '%s\n' '{hello}' '{{"ask":"status"}}' | ssh node2"#);
+    let said = expect(cluster, "node1", &command, 1, "to 0.2.3 first");
+    assert!(!said.contains("canonical"), "{said}");
 }
 
 fn status_does_not_wait_for_a_slow_fence_device(cluster: &Cluster) {

@@ -20,7 +20,6 @@ const ANY_CLOCKS: Bounds = Bounds {
     allows_agent_delays: false,
     client_lease_node_mask: 0,
     allows_clean_shutdowns: false,
-    old_release_node_index: None,
 };
 /// Clocks differ by no more than the margin.
 const TIMED: Bounds = Bounds {
@@ -184,41 +183,6 @@ fn one_of_two_nodes_serves_again_once_enough_faults_are_repaired() {
         "two nodes, at most 14 events, recovery",
         &check_recovery::<2>(&bounds),
     );
-}
-
-#[test]
-fn agent_of_0_2_1_beside_the_current_agent_loses_no_write() {
-    for (node, role) in [(0, "active"), (1, "standby")] {
-        let bounds = Bounds {
-            max_faults: 2,
-            allows_disk_failures: true,
-            old_release_node_index: Some(node),
-            ..ANY_CLOCKS
-        };
-        let what = format!(
-            "two nodes, any clocks, disks fail, at most 2 faults, 0.2.1 on the first {role} node"
-        );
-        assert_no_violation(&what, &check_safety::<2>(&bounds));
-    }
-}
-
-#[test]
-#[ignore = "takes minutes; ./check --deep"]
-fn deep_agent_of_0_2_1_beside_the_current_agent_is_safe_under_any_faults() {
-    for (clocks, name) in [
-        (ANY_CLOCKS, "any clocks"),
-        (TIMED, "clocks within the margin"),
-    ] {
-        let bounds = Bounds {
-            max_faults: UNLIMITED_FAULTS,
-            old_release_node_index: Some(1),
-            ..clocks
-        };
-        assert_no_violation(
-            &format!("two nodes, {name}, 0.2.1 on one"),
-            &check_safety::<2>(&bounds),
-        );
-    }
 }
 
 #[test]

@@ -68,8 +68,6 @@ pub(crate) struct Bounds {
     pub(crate) client_lease_node_mask: u8,
     /// A standby can shut down cleanly, which marks its disk as Outdated.
     pub(crate) allows_clean_shutdowns: bool,
-    /// The index of the node, if any, that follows the rules of releases 0.2.0 and 0.2.1.
-    pub(crate) old_release_node_index: Option<u8>,
 }
 
 impl Bounds {
@@ -187,36 +185,6 @@ impl Host {
             pending_request.request = request;
         }
         Action::Ask(ticket, request)
-    }
-
-    /// Turns `action` into the action of an agent of 0.2.0 or 0.2.1. That agent has no rule 9,
-    /// leaves only itself current when it takes over, and never adds and removes nodes in one
-    /// change.
-    fn convert_to_old_release_action(&mut self, action: Action) -> Action {
-        let (Action::Ask(ticket, request), Some(last_record)) = (action, self.agent.last_record)
-        else {
-            return action;
-        };
-        let (me, current_nodes) = (self.agent.me, last_record.record.current);
-        let with_current_nodes = |mut swap: Swap, current_nodes: Nodes| {
-            swap.record.current = current_nodes;
-            (!current_nodes.is_empty()).then_some(swap)
-        };
-        let old_release_request = match request {
-            Request::Acquire(_) if !current_nodes.contains(me) && !self.is_primary => None,
-            Request::Acquire(swap) if last_record.record.owner != me => {
-                with_current_nodes(swap, Nodes::only(me)).map(Request::Acquire)
-            }
-            Request::MarkCurrent(swap) if !current_nodes.is_within(swap.record.current) => {
-                with_current_nodes(swap, current_nodes.among(swap.record.current))
-                    .map(Request::MarkOutdated)
-            }
-            _ => Some(request),
-        };
-        let pending_and_old_request = self.agent.pending_request.take().zip(old_release_request);
-        self.agent.pending_request =
-            pending_and_old_request.map(|(pending, request)| PendingRequest { request, ..pending });
-        old_release_request.map_or(Action::Wait(None), |request| Action::Ask(ticket, request))
     }
 
     /// Injects those broken rules that take effect when the agent has read the record.

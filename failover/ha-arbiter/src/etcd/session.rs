@@ -443,7 +443,7 @@ impl<T> Session<T> {
     }
 
     /// The time at which this session last read a new sign of life of `node`. A session writes a
-    /// sign of life in each renewal interval, and an agent of version 0.2.0 writes one every 6.7 s.
+    /// sign of life in each renewal interval.
     #[must_use]
     pub fn heard(&self, node: &str) -> Option<Duration> {
         self.mirror.last_heard_at(node)

@@ -36,7 +36,7 @@ impl Done {
     #[must_use]
     pub fn with_epoch(mut self, epoch: u64) -> Self {
         self.epoch = Some(epoch);
-        self.note(crate::compat::text::epoch::note(epoch))
+        self.note(format!("epoch {epoch}"))
     }
 
     /// Adds something that was left out.

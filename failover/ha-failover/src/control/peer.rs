@@ -6,7 +6,7 @@
 //! exchange JSON lines:
 //!
 //! ```text
-//! both:   {"hello":"ha-failover","schema":2,"version":"0.2.0","node":"node2","time":1798200000}
+//! both:   {"hello":"ha-failover","schema":2,"version":"0.2.4","node":"node2","time":1798200000}
 //! client: {"ask":"run","resource":"r0","request":{"request":"handover","peer_placement":null}}
 //! server: {"event":"begin",…}  …  {"event":"end","outcome":"done","exit":0,…}
 //! client: {"ask":"interrupt","resource":"r0"}     cancels the operation

@@ -12,7 +12,6 @@ use crate::base::done::{Done, Failure, FailureKind};
 use crate::base::error::Error;
 use crate::base::exit;
 use crate::base::finding::Finding;
-use crate::compat::text::peer::container_of_step;
 use crate::model::action::Action;
 
 /// An event as plain data. It has the same type whichever node or process produced it.
@@ -62,11 +61,10 @@ impl EventRecord {
         }
     }
 
-    /// Reads an event of any compatible release, and fills in the fields that 0.2.0 lacks.
-    /// Unknown and malformed events become [`EventBody::Other`].
+    /// Reads an event of any compatible release. Unknown and malformed events become [`EventBody::Other`].
     #[must_use]
     pub fn parse(value: &Value) -> Self {
-        let mut record = Self::deserialize(value).unwrap_or_else(|_| {
+        Self::deserialize(value).unwrap_or_else(|_| {
             let Envelope {
                 on,
                 resource,
@@ -80,13 +78,7 @@ impl EventRecord {
                 complains,
                 body: EventBody::Other,
             }
-        });
-        if let EventBody::Begin(step) | EventBody::Step(StepResult { step, .. }) = &mut record.body
-            && step.container.is_none()
-        {
-            step.container = container_of_step(&step.step, &step.text).map(str::to_owned);
-        }
-        record
+        })
     }
 
     pub(crate) fn to_json(&self) -> Value {

@@ -17,6 +17,7 @@ mod history;
 mod log;
 mod record;
 mod recovery;
+mod scrub;
 mod secrets;
 
 use std::collections::HashSet;

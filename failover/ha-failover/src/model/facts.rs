@@ -16,8 +16,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::base::finding::{Code, Finding};
-use crate::compat::text::journal::decode_last_step;
 use crate::model::conflict::Conflict;
+use crate::model::last_step::decode_last_step;
 use crate::model::request::BEGINS_TO_SERVE;
 use crate::state::backups::{BackupJob, ContainerBackup};
 use crate::state::checks::CheckSummary;
@@ -102,8 +102,7 @@ pub struct Facts {
     /// Containers in the lxcpath, of the placement or not; only readable while the store is
     /// mounted.
     pub lxcpath: Vec<String>,
-    /// Who else uses the data that the request would delete or replace; only gathered for such a request, and not by
-    /// release 0.2.1.
+    /// Who else uses the data that the request would delete or replace; only gathered for such a request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_users: Option<Vec<ha_container::users::User>>,
     /// The containers of the placement, by name.

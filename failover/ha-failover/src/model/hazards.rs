@@ -144,7 +144,7 @@ impl Facts {
     #[must_use]
     pub fn damage(&self) -> Option<Finding> {
         let (name, node) = (&self.resource, &self.node);
-        // A peer of release 0.2.2 reports only the time.
+        // A marker that release 0.2.2 stored has only the time.
         let (when, verdict) = (self.damaged.as_ref()?, self.damage_verdict.as_ref());
         let is_stranded = |drbd: &Drbd| drbd.role != Role::Primary && drbd.given_up();
         let first = match &self.drbd {

@@ -47,3 +47,47 @@ impl StepOutcome {
             .unwrap_or(Self::Unknown)
     }
 }
+
+const UNDO: &str = "undo ";
+const NO_RESULT: &str = "result unknown";
+
+/// Encodes `OpenOperation::last`, e.g. `undo demote (failed)`. Peers exchange this text.
+pub(crate) fn encode_last_step(last: &LastStep) -> String {
+    let prefix = if last.undo { UNDO } else { "" };
+    let outcome = last.outcome.map_or(NO_RESULT, StepOutcome::as_str);
+    format!("{prefix}{} ({outcome})", last.step)
+}
+
+/// The inverse of [`encode_last_step`].
+pub(crate) fn decode_last_step(text: &str) -> LastStep {
+    let (step, outcome) = text.split_once(" (").unwrap_or((text, NO_RESULT));
+    let outcome = outcome.trim_end_matches(')');
+    let undone = step.strip_prefix(UNDO);
+    LastStep {
+        step: undone.unwrap_or(step).to_owned(),
+        undo: undone.is_some(),
+        outcome: (outcome != NO_RESULT).then(|| StepOutcome::from_name(outcome)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_step_round_trips_through_its_released_text_form() {
+        for (text, undo, outcome) in [
+            ("demote (result unknown)", false, None),
+            ("demote (unknown)", false, Some(StepOutcome::Unknown)),
+            ("undo demote (failed)", true, Some(StepOutcome::Failed)),
+        ] {
+            let last = LastStep {
+                step: "demote".into(),
+                undo,
+                outcome,
+            };
+            assert_eq!(decode_last_step(text), last);
+            assert_eq!(encode_last_step(&last), text);
+        }
+    }
+}

@@ -12,7 +12,6 @@ use serde_json::Value;
 use super::reporter::{OBSERVE_TIMEOUT, lock};
 use super::single::run_concurrent;
 use crate::base::error::{Error, ErrorKind, Result};
-use crate::base::finding::Code;
 use crate::base::{child, exit};
 use crate::control::agent::Health;
 use crate::control::backend;
@@ -22,7 +21,7 @@ use crate::control::peer::protocol::{
 };
 use crate::event::{EndOutcome, EndRecord, Event, EventBody, EventRecord};
 use crate::model::request::Request;
-use crate::preflight::{Published, Reply, Reuse};
+use crate::preflight::Reply;
 use crate::status::Status;
 use crate::{preflight, setup, status};
 
@@ -139,7 +138,7 @@ fn serve(
                     {
                         cluster.reload(resource.as_deref());
                     }
-                    reply_to(&cluster, request, &hello, &mut statuses, send)?;
+                    reply_to(&cluster, request, &mut statuses, send)?;
                     last.store(exit::DONE, Ordering::SeqCst);
                     cluster.guard.over(child::MAIN);
                 }
@@ -182,7 +181,6 @@ fn run(cluster: &Cluster, resource: &str, request: &Request, send: &(dyn Fn(&Val
 fn reply_to(
     cluster: &Cluster,
     request: PeerRequest,
-    client: &Hello,
     statuses: &mut Vec<Status>,
     send: &(dyn Fn(&Value) + Sync),
 ) -> Result<()> {
@@ -191,36 +189,16 @@ fn reply_to(
             // A plan asks for the holders. It needs no warnings, and must not wait for an agent.
             let agents = (!holders).then(|| Health::ask(cluster));
             *statuses = status::look(cluster, resource.as_deref(), holders)?;
-            // An older peer never asks for preflight results, but shows them as warnings.
-            let reports = agents.as_ref().filter(|_| !client.preflight).map(|agents| {
-                preflight::check(
-                    cluster,
-                    &status::subjects(statuses),
-                    agents,
-                    &Published::new(),
-                    Reuse::Recent,
-                )
-            });
             for one in statuses {
-                let canonical = if client.redacts {
-                    one.resource.canonical()
-                } else {
-                    one.resource.canonical_with_secrets()
-                };
-                let warnings = agents.as_ref().map(|agents| {
-                    let mut warnings = one.dangers(agents.get(&one.resource.name));
-                    let report = reports.iter().filter_map(|all| all.get(&one.resource.name));
-                    let findings = report.flat_map(|report| &report.findings);
-                    warnings.extend(findings.map(|f| status::Problem::found(cluster.name(), f)));
-                    warnings
-                });
+                let agent = agents.as_ref().map(|all| all.get(&one.resource.name));
+                let warnings = agent.map(|health| one.dangers(health));
                 send(&encode(&StatusReply {
                     status: one.for_peer(cluster, !holders),
-                    canonical,
+                    canonical: one.resource.canonical(),
                     warnings: warnings
                         .as_ref()
                         .map(|all| all.iter().map(|p| p.text.clone()).collect()),
-                    typed_warnings: warnings.filter(|_| client.preflight),
+                    typed_warnings: warnings,
                 }));
             }
         }
@@ -264,39 +242,12 @@ fn reply_to(
         } => cluster
             .node(&resource)?
             .record_departure(&node, generation)?,
-        PeerRequest::SetUp if client.preflight => setup::tell(cluster, send)?,
-        PeerRequest::SetUp => setup::tell(cluster, &|value| send(&with_old_codes(value.clone())))?,
+        PeerRequest::SetUp => setup::tell(cluster, send)?,
         // Handled by the caller.
         PeerRequest::Run { .. } | PeerRequest::Interrupt { .. } => {}
     }
     send(&encode(&end(EndOutcome::Done, exit::DONE)));
     Ok(())
-}
-
-/// Replaces each finding code that 0.2.0 cannot parse by the closest one that it can.
-fn with_old_codes(mut line: Value) -> Value {
-    let findings = line.get_mut("findings").and_then(Value::as_array_mut);
-    for code in findings
-        .into_iter()
-        .flatten()
-        .filter_map(|f| f.get_mut("code"))
-    {
-        let old = match serde_json::from_value::<Code>(code.clone()) {
-            // Newer codes are declared after this one.
-            Ok(known) if known <= Code::NothingToDo => known,
-            Ok(Code::DiskDataMismatch) => Code::DiskUnusable,
-            Ok(Code::VolumeNotPlaced) => Code::PlacementDisagreesWithDrbdConf,
-            Ok(Code::MountOptionRejected) => Code::StoreNotMounted,
-            Ok(Code::StoreCopyMounted) => Code::StoreMountedElsewhere,
-            Ok(Code::RequirementMissing) => Code::ContainerConfig,
-            Ok(Code::FenceDeviceUnusable) => Code::NoFenceMethod,
-            Ok(Code::SharedSecretDiffers) => Code::ResourceDiffers,
-            Ok(Code::AgentPlacementStale) => Code::PlacementDiffers,
-            _ => Code::CannotBeRead,
-        };
-        *code = encode(&old);
-    }
-    line
 }
 
 fn end(outcome: EndOutcome, exit: u8) -> EventRecord {

@@ -1,6 +1,6 @@
 //! Compares placements without revealing their secrets.
 //!
-//! The digest covers the *full* form of a resource, which release 0.2.0 also stores and sends. The
+//! The digest covers the *full* form of a resource, which release 0.2.0 also stored. The
 //! *sealed* form has every possible secret masked and, if that changed anything, carries the digest
 //! of the full form.
 
@@ -16,9 +16,9 @@ use crate::secret::{self, MASK};
 const DIGEST: &str = "digest";
 
 impl Resource {
-    /// The canonical form with its secrets: for the digest, and for a peer of release 0.2.0, which
-    /// computes the digest from it.
-    pub(crate) fn canonical_with_secrets(&self) -> Value {
+    /// The canonical form with its secrets, from which the digest is computed.
+    #[must_use]
+    pub fn canonical_with_secrets(&self) -> Value {
         let mut full = serde_json::to_value(self).expect("strings, numbers, lists and tables only");
         if let Fence::Command {
             status, off, on, ..

@@ -33,7 +33,6 @@ pub(crate) fn exchange(
     reuse: Reuse,
 ) -> BTreeMap<String, Reports> {
     let limit = Duration::from_secs(if reuse == Reuse::Recent { 20 } else { 60 });
-    peers.retain(|_, session| session.has_preflight);
     let mut all = BTreeMap::new();
     let (mut published, replies) = ask(peers, &PeerRequest::Requirements, limit, || {
         publish(cluster, here)

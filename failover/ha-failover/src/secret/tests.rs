@@ -156,39 +156,6 @@ fn secrets_in_an_old_journal_are_masked_when_read_and_removed_at_the_next_append
 }
 
 #[test]
-fn secrets_in_the_status_from_a_0_2_0_peer_are_masked() {
-    use crate::control::peer::{Line, Peer, Session};
-    struct Old;
-    impl Peer for Old {
-        fn node(&self) -> &str {
-            "node1"
-        }
-        fn connect(&self) -> crate::Result<Line> {
-            let record: Value = serde_json::from_str(RECORD).unwrap();
-            let lines = [
-                json!({"hello": "ha-failover", "schema": 2, "version": "0.2.0"}),
-                json!({"event": "status", "canonical": record["placement"], "facts": {"store": record}, "degraded": OLD_MESSAGES}),
-                json!({"event": "end"}),
-            ];
-            let from = io::Cursor::new(lines.map(|line| format!("{line}\n")).concat());
-            Ok(Line {
-                from: Box::new(from),
-                to: Box::new(io::sink()),
-                complaints: None,
-                program: None,
-            })
-        }
-    }
-    let limit = std::time::Duration::from_secs(60);
-    let statuses = Session::open(&Old)
-        .unwrap()
-        .statuses(None, false, limit)
-        .unwrap();
-    assert_hidden(&statuses);
-    assert_eq!(digest_of(&statuses[0]["canonical"]), DIGEST);
-}
-
-#[test]
 fn password_file_may_have_a_bom_or_surrounding_whitespace_but_no_second_line() {
     let dir = tempfile::tempdir().unwrap();
     let read = |bytes: &[u8]| {

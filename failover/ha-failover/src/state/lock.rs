@@ -13,7 +13,6 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::base::error::{Error, ErrorKind, Result};
-use crate::compat::text::lock::{decode, encode};
 
 /// The lock of a resource on this node, held until dropped. The kernel releases the lock when the
 /// process ends.
@@ -49,7 +48,8 @@ impl Lock {
                 // The file's text only tells others who holds the lock, so write errors are
                 // ignored. The lock itself is the kernel's `flock`.
                 let _ = file.set_len(0);
-                let _ = file.write_all(encode(std::process::id(), what).as_bytes());
+                let holder = format!("process {}: {what}\n", std::process::id());
+                let _ = file.write_all(holder.as_bytes());
                 Ok(Lock { _file: file })
             }
             Err((_, Errno::EWOULDBLOCK)) => Err(Error::new(
@@ -137,7 +137,7 @@ impl Working {
     pub(crate) fn find_lock_holder(state_dir: &Path) -> Option<Self> {
         let lock_path = Lock::file_path(state_dir);
         let text = bounded_read::read_to_string(&lock_path, Limit::STATE).ok()?;
-        let (pid, command) = decode(&text)?;
+        let (pid, command) = parse_holder(&text)?;
         let lock_path = fs::canonicalize(lock_path).ok()?;
         let open_descriptors = fs::read_dir(PathBuf::from("/proc").join(pid).join("fd")).ok()?;
         open_descriptors
@@ -166,12 +166,19 @@ fn is_stopped_or_has_pending_kill(proc_status: &str) -> bool {
 fn describe_lock_holder(path: &Path) -> String {
     for _ in 0..40 {
         let text = bounded_read::read_to_string(path, Limit::STATE).unwrap_or_default();
-        if decode(&text).is_some_and(|(pid, _)| Path::new("/proc").join(pid).exists()) {
+        if parse_holder(&text).is_some_and(|(pid, _)| Path::new("/proc").join(pid).exists()) {
             return text.trim().to_owned();
         }
         std::thread::sleep(Duration::from_millis(5));
     }
     "another process".to_owned()
+}
+
+/// The process id and the command in a lock file; `None` until its line is complete.
+fn parse_holder(text: &str) -> Option<(&str, &str)> {
+    text.strip_suffix('\n')?
+        .strip_prefix("process ")?
+        .split_once(": ")
 }
 
 #[cfg(test)]

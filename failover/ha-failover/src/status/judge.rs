@@ -6,11 +6,11 @@
 use std::path::Path;
 
 use super::problem::{Problem, replication_problems};
+use super::verdict::suspended_summary;
 use super::verdict::{Verdict, VerdictKind};
 use crate::base::exit;
 use crate::base::finding::Code;
 use crate::base::remedy::{Advice, Remedy, Subcommand as Run, advice};
-use crate::compat::text::status::suspended_summary;
 use crate::model::facts::{
     BackingDisk, ContainerFacts, ContainerState, Disk, Drbd, Facts, OpenOperation, PeerFacts,
     Replication, Role, StepOutcome,

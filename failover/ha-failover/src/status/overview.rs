@@ -13,7 +13,6 @@ use crate::base::exit;
 use crate::base::exit_status::ExitStatus;
 use crate::base::human;
 use crate::base::remedy::Remedy;
-use crate::compat::text::status::reports_suspended_io;
 
 /// A node's entry is printed with its age from this many milliseconds on.
 const SHOW_AGE_MS: u64 = 5000;
@@ -81,8 +80,7 @@ impl Overview {
     #[must_use]
     #[doc(alias = "io_suspended")]
     pub fn writes_are_held(&self) -> bool {
-        self.io_suspended
-            .unwrap_or_else(|| reports_suspended_io(&self.summary))
+        self.io_suspended == Some(true)
     }
 
     /// The state in a few words, without cause or remedy.

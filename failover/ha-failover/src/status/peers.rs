@@ -272,8 +272,6 @@ type PeerStatus = (StatusRecord, PeerFields);
 struct PeerFields {
     /// The peer's placement of the resource.
     canonical: Option<Value>,
-    warnings: Option<Vec<String>>,
-    /// The same with their codes. Release 0.2.1 does not send them.
     typed_warnings: Option<Vec<super::Problem>>,
     #[serde(default)]
     transitions: Vec<Transition>,
@@ -296,7 +294,6 @@ fn peer_report(node: &str, status: Option<&PeerStatus>) -> NodeReport {
         record,
         PeerFields {
             canonical,
-            warnings,
             typed_warnings,
             ..
         },
@@ -314,8 +311,7 @@ fn peer_report(node: &str, status: Option<&PeerStatus>) -> NodeReport {
             findings: record.findings,
             ..Verdict::new(record.verdict, record.exit, record.summary)
         }),
-        warnings: typed_warnings
-            .or_else(|| Some(warnings?.into_iter().map(super::Problem::untyped).collect())),
+        warnings: typed_warnings,
         facts: Some(record.facts),
         placement: canonical,
         ..NodeReport::default()

@@ -5,7 +5,6 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::base::finding::{Code, Finding};
 use crate::base::human;
 use crate::base::remedy::{Advice, Remedy, Subcommand as Run, advice};
-use crate::compat::text::status::without_counters;
 use crate::model::facts::{Disk, Drbd, Replication, Role};
 use crate::model::readiness::{Blocks, Rule};
 use crate::placement::Resource;
@@ -33,6 +32,16 @@ pub struct Problem {
     /// The commands that `text` recommends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remedies: Vec<Remedy>,
+}
+
+/// The words of `text` without its counters. Digits in names and volume numbers are kept.
+fn without_counters(text: &str) -> String {
+    let mut previous = "";
+    let words = text.split_whitespace().filter(|word| {
+        let is_volume = std::mem::replace(&mut previous, word) == "volume";
+        is_volume || word.contains(char::is_alphabetic)
+    });
+    words.collect::<Vec<_>>().join(" ")
 }
 
 fn known_code<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Code>, D::Error> {

@@ -518,14 +518,6 @@ fn io_suspended_for_fencing_reports_writes_held() {
     let alone = combine(&resource, &[seen(&facts), silent]);
     assert_eq!(alone.exit, exit::CANNOT_TELL, "{alone}");
     assert!(alone.writes_are_held(), "{alone}");
-    // Release 0.2.0 has only the summary.
-    let mut old = json!(alone);
-    old.as_object_mut().unwrap().remove("io_suspended").unwrap();
-    assert!(
-        serde_json::from_value::<Overview>(old)
-            .unwrap()
-            .writes_are_held()
-    );
 }
 
 /// Until DRBD notices that a node is lost, it shows it as it was.

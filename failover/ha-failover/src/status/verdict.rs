@@ -178,3 +178,8 @@ pub fn rank(exit: u8) -> usize {
     ];
     ORDER.iter().position(|e| *e == exit).unwrap_or(ORDER.len())
 }
+
+/// The start of the summary for a resource whose I/O is suspended on `node`.
+pub(super) fn suspended_summary(resource: &str, node: &str) -> String {
+    format!("WRITES TO {resource} ARE SUSPENDED on {node}")
+}

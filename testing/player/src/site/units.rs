@@ -4,7 +4,7 @@ use super::Site;
 
 macro_rules! units {
     ($($dir:literal: $($name:literal)*;)*) => {
-        [$($(($name, include_str!(concat!("../../../../", $dir, "/systemd/", $name)))),*),*]
+        [$($(($name, include_str!(concat!("../../../../failover/", $dir, "/systemd/", $name)))),*),*]
     };
 }
 

@@ -68,11 +68,10 @@ pub(super) struct MemberStatus {
     pub(super) why_not: Option<String>,
     /// The id of the last [`ReadinessQuestion`] that this status answers.
     pub(super) answers: Option<String>,
-    /// Whether the node's client networks work. Version 0.2.0 does not report this.
+    /// Whether the node's client networks work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) network_up: Option<bool>,
-    /// The interfaces of the node's working client networks. Versions before 0.2.3 do not report
-    /// this.
+    /// The interfaces of the node's working client networks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) networks_up: Option<BTreeSet<String>>,
     /// The host's network links that the containers use, while the node is active.

@@ -64,9 +64,6 @@ impl<const N: usize> World<N> {
             action =
                 host.rewrite_outdate_request(action, |current_nodes| current_nodes.but(lost_peers));
         }
-        if bounds.old_release_node_index == Some(me.place()) {
-            action = host.convert_to_old_release_action(action);
-        }
         self.start_action(bounds, me, action, response_arrives);
     }
 

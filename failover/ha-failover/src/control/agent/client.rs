@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::protocol::{AgentRequest, AgentResponse};
@@ -72,7 +73,7 @@ impl Client {
     pub fn send(&self, request: &AgentRequest) -> Result<AgentResponse, ClientError> {
         let request = serde_json::to_value(request).map_err(io::Error::other);
         let response = request.and_then(|request| ask(&self.socket, &request, self.timeout));
-        match AgentResponse::decode(&response.map_err(ClientError::Unreachable)?) {
+        match AgentResponse::deserialize(&response.map_err(ClientError::Unreachable)?) {
             Ok(AgentResponse::Error { error }) => Err(ClientError::Refused(error)),
             Ok(response) => Ok(response),
             Err(_) => Err(ClientError::UnexpectedResponse),
@@ -159,16 +160,7 @@ pub fn ask(socket: &Path, question: &Value, within: Duration) -> io::Result<Valu
     socket::connect(stream.as_raw_fd(), &UnixAddr::new(socket)?)?;
     stream.write_all(format!("{question}\n").as_bytes())?;
     let line = bounded_read::read_line(&mut BufReader::new(stream), bounded_read::Limit::MESSAGE)?;
-    let mut response: Value =
-        serde_json::from_slice(&line.unwrap_or_default()).map_err(io::Error::other)?;
-    // Version 0.2.0, which reports no placement, quotes the fence command with its password.
-    let resources = response.get_mut("resources").and_then(Value::as_array_mut);
-    for status in resources.into_iter().flatten() {
-        if status.get("placement").is_none() {
-            crate::compat::text::secrets::scrub(status);
-        }
-    }
-    Ok(response)
+    serde_json::from_slice(&line.unwrap_or_default()).map_err(io::Error::other)
 }
 
 #[cfg(test)]

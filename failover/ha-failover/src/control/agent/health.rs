@@ -48,7 +48,7 @@ pub struct Health {
     pub fencing_failed: Option<String>,
     /// Whether each container passed its last health check, on the active node.
     pub ready: BTreeMap<String, bool>,
-    /// The digest of the placement that the agent was started with; unset in version 0.2.0.
+    /// The digest of the placement that the agent was started with.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub placement: Option<String>,
     /// Which premise of a safe automatic failover does not hold, and the remedy.
@@ -201,7 +201,7 @@ impl Health {
     #[cfg(any(test, feature = "unstable-fuzz"))]
     pub(crate) fn of(resource: &Resource, response: &serde_json::Value) -> Self {
         use super::protocol::AgentResponse;
-        match AgentResponse::decode(response) {
+        match AgentResponse::deserialize(response) {
             Ok(AgentResponse::Status { resources }) => Health::from_statuses(resource, &resources),
             _ => Health::default(),
         }

@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::resource_status::ResourceStatus;
 use crate::control::disarmed::Mode;
@@ -59,12 +58,12 @@ pub enum AgentRequest {
     },
     /// Enables automatic failover again.
     Arm,
-    /// Reads the placement again. Version 0.2.0 refuses this.
+    /// Reads the placement again.
     Reload {
         /// The resource whose changes are applied; all if unset.
         resource: Option<String>,
     },
-    /// Stops managing a resource without containers, until its next reload. Releases up to 0.2.2 refuse this.
+    /// Stops managing a resource without containers, until its next reload.
     Release {
         /// The resource.
         resource: String,
@@ -103,17 +102,6 @@ pub enum AgentResponse {
     Done {},
 }
 
-impl AgentResponse {
-    /// Decodes a response of this or an earlier version.
-    pub(super) fn decode(document: &Value) -> serde_json::Result<Self> {
-        let mut response = Self::deserialize(document)?;
-        if let AgentResponse::Status { resources } = &mut response {
-            resources.iter_mut().for_each(ResourceStatus::upgrade);
-        }
-        Ok(response)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
@@ -144,36 +132,15 @@ mod tests {
             json!({"id": "node1-5"}),
             json!({}),
         ] {
-            assert_eq!(json!(AgentResponse::decode(&wire).unwrap()), wire);
+            assert_eq!(json!(AgentResponse::deserialize(&wire).unwrap()), wire);
         }
-    }
-
-    #[test]
-    fn status_is_compatible_with_0_2_in_both_directions() {
-        let (mut active, mut standby) = (ResourceStatus::new("r0"), ResourceStatus::new("r1"));
-        active.set_active();
-        active.set_watchdog(Some(Ok("/dev/watchdog (soft), 5 s".into())));
-        standby.set_standby("node1");
-        standby.set_watchdog(Some(Err("busy".into())));
-        let old = json!({"resources": [
-            {"resource": "r0", "text": "serves here", "watchdog": "/dev/watchdog (soft), 5 s"},
-            {
-                "resource": "r1", "text": "node1 serves, this node could take over",
-                "watchdog": "none: busy",
-            },
-        ]});
-        let resources = vec![active, standby];
-        assert_eq!(
-            AgentResponse::decode(&old).unwrap(),
-            AgentResponse::Status { resources }
-        );
     }
 
     #[test]
     fn agent_state_from_a_newer_release_decodes_as_unknown() {
         let wire = json!({"resources": [{"state": "later", "new_field": 1}]});
         assert!(matches!(
-            AgentResponse::decode(&wire).unwrap(),
+            AgentResponse::deserialize(&wire).unwrap(),
             AgentResponse::Status { resources } if resources[0].state == AgentState::Unknown
         ));
     }

@@ -5,7 +5,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::compat::text::agent as legacy;
 use crate::control::disarmed::{Disarmed, Mode};
 
 /// The status of one resource, as seen by the agent of one node.
@@ -189,19 +188,22 @@ impl ResourceStatus {
     /// Sets [`AgentState::Active`].
     #[doc(hidden)]
     pub fn set_active(&mut self) {
-        self.set_state(AgentState::Active, legacy::ACTIVE);
+        self.set_state(AgentState::Active, "serves here");
     }
 
     /// Sets [`AgentState::Standby`].
     #[doc(hidden)]
     pub fn set_standby(&mut self, active_node: &str) {
-        self.set_state(AgentState::Standby, legacy::standby(active_node));
+        let text = format!("{active_node} serves, this node could take over");
+        self.set_state(AgentState::Standby, text);
     }
 
     /// Sets the watchdog fields from the device in use, or from the reason why there is none.
     #[doc(hidden)]
     pub fn set_watchdog(&mut self, device: Option<Result<String, String>>) {
-        self.watchdog = device.as_ref().map(legacy::watchdog);
+        self.watchdog = device
+            .clone()
+            .map(|device| device.unwrap_or_else(|reason| format!("none: {reason}")));
         self.watchdog_device = device.clone().and_then(Result::ok);
         self.watchdog_error = device.and_then(Result::err);
     }
@@ -245,18 +247,5 @@ impl ResourceStatus {
         );
         self.state == AgentState::Starting
             || (self.state == AgentState::Waiting && awaits_turn && self.engine.is_none())
-    }
-
-    /// Derives the typed fields that an agent of version 0.2.0 does not send.
-    pub(super) fn upgrade(&mut self) {
-        if self.state != AgentState::Unknown {
-            return;
-        }
-        if self.text == legacy::ACTIVE {
-            self.state = AgentState::Active;
-        } else if legacy::is_standby(&self.text) {
-            self.state = AgentState::Standby;
-        }
-        self.set_watchdog(self.watchdog.as_deref().map(legacy::parse_watchdog));
     }
 }

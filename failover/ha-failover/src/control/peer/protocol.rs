@@ -50,8 +50,7 @@ pub(crate) enum PeerRequest {
     },
     /// Its configuration files and their findings.
     SetUp,
-    /// What the containers of its active resources need. Like `Preflight`, it refers to the last `Status`, and is only for
-    /// peers that announce [`Hello::preflight`].
+    /// What the containers of its active resources need. Like `Preflight`, it refers to the last `Status`.
     Requirements,
     /// The results of its preflight checks.
     Preflight {
@@ -60,8 +59,7 @@ pub(crate) enum PeerRequest {
         /// Which cached results will do.
         reuse: Reuse,
     },
-    /// The client gives its version up, where a verify could not judge the differences. Only for a peer that has reported
-    /// such a verdict, which release 0.2.2 does not.
+    /// The client gives its version up, where a verify could not judge the differences.
     AcceptOverwrite {
         /// Of this resource.
         resource: String,
@@ -101,15 +99,15 @@ pub(crate) struct Hello {
     node: String,
     /// Its wall clock, in seconds since 1970.
     pub(super) time: Option<i64>,
-    /// It masks secrets, and can compare masked placements. Release 0.2.0 does neither.
+    /// Always true. Release 0.2.3 sends the placement with its secrets to a peer that omits it.
     #[serde(default)]
-    pub(crate) redacts: bool,
+    redacts: bool,
     /// See `Peer::guest`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) guest: Option<(String, String)>,
-    /// It knows the preflight questions and the finding codes that came with them, unlike 0.2.0.
+    /// Always true. Release 0.2.3 runs no preflight checks with a peer that omits it.
     #[serde(default)]
-    pub(crate) preflight: bool,
+    preflight: bool,
     /// It knows the requests `Confirm` and `Departure`, unlike 0.2.3.
     #[serde(default)]
     pub(crate) confirmation: bool,
@@ -140,12 +138,19 @@ impl Hello {
             let second = parts.next().filter(|_| first.as_deref() == Some("0"));
             (first, second)
         };
+        let is_too_old = ["0.2.0", "0.2.1", "0.2.2"].contains(&self.version.as_str());
         if self.hello == ours.hello
             && self.schema == ours.schema
             && major(&self.version) == major(&ours.version)
+            && !is_too_old
         {
             return Ok(());
         }
+        let upgrade = if is_too_old {
+            "upgrade all nodes to 0.2.3 first"
+        } else {
+            "install the same version on both nodes"
+        };
         Err(Error::new(
             ErrorKind::Peer,
             format!(
@@ -156,10 +161,10 @@ impl Hello {
                 ours.version
             ),
         )
-        .remedy(
-            "install the same version on both nodes; until then, switch over with `failover handover` on \
-            the target, then `failover release` on the active node",
-        ))
+        .remedy(format!(
+            "{upgrade}; until then, switch over with `failover handover` on \
+            the target, then `failover release` on the active node"
+        )))
     }
 }
 
@@ -228,7 +233,7 @@ pub(crate) struct EventReply {
     detail: Option<FailureDetail>,
 }
 
-/// The full outcome of a failed operation. Release 0.2.0 neither sends nor reads it.
+/// The full outcome of a failed operation.
 #[derive(Debug, Serialize, Deserialize)]
 struct FailureDetail {
     outcome: Outcome,

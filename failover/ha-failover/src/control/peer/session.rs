@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::Value;
 
 use super::protocol::{Header, Hello, PeerRequest, ReplyKind, read_line};
@@ -39,8 +39,6 @@ pub struct Session {
     connection: Arc<Connection>,
     /// How far the peer's clock was ahead at the handshake, in seconds; 0 if unknown.
     pub(crate) ahead: i64,
-    /// See [`Hello::preflight`].
-    pub(crate) has_preflight: bool,
     /// See [`Hello::confirmation`].
     pub(crate) has_confirmation: bool,
 }
@@ -90,19 +88,12 @@ impl Session {
         let stderr: Arc<Mutex<String>> = Arc::default();
         let diagnostics = Arc::downgrade(&stderr);
         thread::spawn(move || {
-            let mut redacts = None;
             let report = |error: &std::io::Error| {
                 if let Some(diagnostics) = diagnostics.upgrade() {
                     *lock(&diagnostics) = format!("its reply is {error}");
                 }
             };
-            while let Ok(Some(mut value)) = read_line(&mut from).inspect_err(report) {
-                // The first line is the greeting.
-                if !*redacts
-                    .get_or_insert_with(|| Hello::deserialize(&value).is_ok_and(|h| h.redacts))
-                {
-                    crate::compat::text::secrets::scrub(&mut value);
-                }
+            while let Ok(Some(value)) = read_line(&mut from).inspect_err(report) {
                 let of = Header::of(&value).resource;
                 let routes = lock(&to);
                 // The receiver may have gone.
@@ -131,7 +122,6 @@ impl Session {
             lines,
             routes,
             ahead: 0,
-            has_preflight: false,
             has_confirmation: false,
             connection: Arc::new(Connection {
                 to: Mutex::new(line.to),
@@ -155,7 +145,6 @@ impl Session {
                 .caused_by(e)
         })?;
         hello.check_compatible(&session.node)?;
-        session.has_preflight = hello.preflight;
         session.has_confirmation = hello.confirmation;
         let clocks = hello.time.zip(Hello::of("").time);
         session.ahead = clocks.map_or(0, |(there, here)| there.saturating_sub(here));
@@ -178,7 +167,6 @@ impl Session {
             routes: Arc::clone(&self.routes),
             connection: Arc::clone(&self.connection),
             ahead: self.ahead,
-            has_preflight: self.has_preflight,
             has_confirmation: self.has_confirmation,
         }
     }
@@ -367,8 +355,9 @@ mod tests {
     #[test]
     fn failed_login_or_bad_response_is_a_peer_error_with_cause_and_hint() {
         const OTHER: &str = "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.1.9\"}\n";
+        const OLD: &str = "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.2.2\"}\n";
         const REFUSED: &str = concat!(
-            "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.2.0\"}\n",
+            "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.2.3\"}\n",
             "{\"event\":\"error\",\"message\":\"no such \\u001b[2J resource\",\"remedy\":\"name r0\"}\n"
         );
         let timeout = "ssh: connect to host 10.0.0.2 port 22: Connection timed out\n";
@@ -417,6 +406,7 @@ mod tests {
                 "these versions are not compatible",
                 "`failover handover`",
             ),
+            (OLD, "", "runs ha-failover 0.2.2", "to 0.2.3 first"),
             (REFUSED, "", r"node2: no such \x1b[2J resource", "name r0"),
         ] {
             let error = statuses(output, complaint).unwrap_err();

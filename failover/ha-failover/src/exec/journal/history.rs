@@ -9,7 +9,6 @@ use serde_json::Value;
 use super::record::{Entry, Record, request};
 use crate::base::human;
 use crate::base::one_line::one_line;
-use crate::compat::text::journal::is_routine_reason;
 use crate::model::action::{AWAITS_RELEASE, AWAITS_TAKER};
 use crate::model::request::routine_title;
 
@@ -99,9 +98,10 @@ pub fn history(records: &[Record]) -> Vec<HistoryEntry> {
                 ms: None,
                 gap_ms: None,
                 steps: Vec::new(),
+                // The agents of early releases marked a routine start only by this reason.
                 routine: plan["request"]["routine"] == true
                     || (request(record) == Some("takeover")
-                        && is_routine_reason(reason.as_deref())),
+                        && reason.as_deref() == Some("failover-agent")),
             };
             all.push((record, past));
             continue;

@@ -6,9 +6,9 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::record::{Entry, Record, request};
-use crate::compat::text::journal::encode_last_step;
 use crate::model::action::Action;
 use crate::model::facts::{Before, LastStep, OpenOperation, StepOutcome};
+use crate::model::last_step::encode_last_step;
 use crate::model::request::{BEGINS_TO_SERVE, Request};
 
 /// The records of the newest operation that changes who serves, if it has no end. An operation that

@@ -5,9 +5,9 @@ use std::io::ErrorKind as IoKind;
 use bounded_read::Limit;
 use serde_json::Value;
 
+use super::scrub::{may_expose, scrub};
 use super::{Journal, OLDER, TORN, parse, torn, unread};
 use crate::base::error::{Error, ErrorKind, Result};
-use crate::compat::text::secrets::{may_expose, scrub};
 use crate::secret::MASK;
 
 /// The key that exempts a line from [`scrub`], because its writer has masked the secrets.

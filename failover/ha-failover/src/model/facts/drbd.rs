@@ -7,7 +7,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::states::{Disk, Link, Protocol, Replication, Role};
-use crate::compat::text::suspension;
 use crate::state::ledger::Ledger;
 
 /// The kernel's own name of a DRBD device.
@@ -563,11 +562,12 @@ impl Drbd {
     #[doc(hidden)]
     #[must_use]
     pub fn waits_for_fencing_alone(&self) -> bool {
-        self.suspended_for_fencing && suspension::is_only_fencing(self.suspended.as_deref())
+        self.suspended_for_fencing && self.suspended.as_deref() == Some(Self::FENCING)
     }
 
     /// The text in [`Drbd::suspended`] for the loss of a peer that is not confirmed off.
-    pub(crate) const FENCING: &str = suspension::FENCING;
+    /// Peers compare it, so it must not be reworded.
+    pub(crate) const FENCING: &str = "the fence-peer handler has not answered";
 
     /// Whether a disk is attached.
     #[must_use]

@@ -1,4 +1,4 @@
-//! Removes secrets from what release 0.2.0 wrote: journal lines, and the messages of a peer or agent.
+//! Removes secrets from the journal lines that release 0.2.0 wrote.
 //!
 //! That release quoted commands in free text, and the password may have been changed since. So the secrets are found
 //! by the wording around them, which is fixed because the release is.
@@ -24,7 +24,7 @@ const OUTPUT: &str = "; it said: ";
 const HERE: &str = " here, ";
 
 /// A quick test of a journal line: if it is false, [`scrub`] changes nothing.
-pub(crate) fn may_expose(line: &str) -> bool {
+pub(super) fn may_expose(line: &str) -> bool {
     let signs = [
         "`",
         "@",
@@ -38,7 +38,7 @@ pub(crate) fn may_expose(line: &str) -> bool {
 }
 
 /// Masks the secrets in a JSON document of release 0.2.0. Placements in it still compare as before.
-pub(crate) fn scrub(document: &mut Value) {
+pub(super) fn scrub(document: &mut Value) {
     match document {
         Value::String(text) => *text = message(text),
         Value::Array(items) => items.iter_mut().for_each(scrub),
