@@ -22,7 +22,6 @@ mod session;
 mod tests;
 
 pub use ha_failover::{Error, Result};
-#[doc(hidden)]
 pub use model::backup_program;
 pub use model::blueprint::{ContainerNetwork, ContainerSource, CreateContainer, InterfaceAddress};
 pub use model::files::Files;

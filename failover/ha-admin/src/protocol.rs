@@ -18,10 +18,10 @@ use crate::model::limits::Limits;
 use crate::model::named::{Contents, Version};
 
 pub(crate) const VERSION: u32 = 1;
-/// Counts compatible additions. Release 0.2.1 has revision 0, and 0.2.2 revision 1.
+/// Counts compatible additions. A client refuses a server below this revision, which is that of release 0.2.3.
 pub(crate) const REVISION: u32 = 2;
 
-/// How often a client sends an empty line to a server of revision 1 or later, and after how long without one the server
+/// How often a client sends an empty line to a server on another node, and after how long without one the server
 /// gives up its lock. sshd may take hours to notice that a client's machine has failed.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(5);
 pub(crate) const SILENCE: Duration = Duration::from_secs(45);
@@ -44,6 +44,7 @@ pub(crate) struct Greeting {
     /// Absent if a restricted key has started `serve-peer` instead.
     pub(crate) admin_protocol: Option<u32>,
     pub(crate) node: String,
+    /// The oldest servers omit it, and must still get the message that refuses them.
     #[serde(default)]
     pub(crate) revision: u32,
 }
@@ -54,7 +55,7 @@ pub(crate) struct Greeting {
 pub(crate) enum Call {
     Facts {
         resource: String,
-        /// Also the other users of this container's data. Release 0.2.1 ignores it.
+        /// Also the other users of this container's data.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         removing: Option<String>,
     },
@@ -105,14 +106,13 @@ pub(crate) enum Call {
         #[serde(default)]
         operation: Option<String>,
     },
-    /// Since revision 1.
     Reconnect {
         resource: String,
     },
     Restore {
         old: Files,
     },
-    /// Since revision 1. Removes the configuration of a node that has left the cluster.
+    /// Removes the configuration of a node that has left the cluster.
     Retire,
     Reload,
     ReloadAgent {
@@ -144,7 +144,6 @@ pub(crate) enum Call {
     Trust(BTreeMap<String, SshIdentity>),
     Enroll,
     EnableUnits(BTreeSet<String>),
-    // The following ones exist since revision 1.
     DisableUnits(BTreeSet<String>),
     RestartUnit(String),
     /// Reads these files, and those that the node's own configuration names.
@@ -198,7 +197,6 @@ pub(crate) enum Call {
     NodeSize {
         resource: String,
     },
-    // The following ones exist since revision 2.
     /// The reply is the script that confines the backup key.
     ForcedCommand,
     /// [`Call::TestTarget`] for a key that this script confines.
@@ -378,9 +376,7 @@ pub(crate) struct Inventory {
     /// What a node needs and this one lacks.
     pub(crate) missing: Vec<String>,
     pub(crate) has_agent: bool,
-    #[serde(default)]
     pub(crate) has_statusd: bool,
-    #[serde(default)]
     pub(crate) has_backup: bool,
     /// The project's enabled units; `None` without systemd.
     pub(crate) units: Option<BTreeSet<String>>,
@@ -407,7 +403,7 @@ pub(crate) struct Applied {
     /// The files of a pending `apply`, unless this node had an edit of its own when they arrived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) received: Option<Files>,
-    /// Release 0.2.1 records none.
+    /// The records that release 0.2.1 stored have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) generation: Option<Generation>,
 }
@@ -503,7 +499,7 @@ pub(crate) struct Format {
     pub(crate) layout: Layout,
     /// What the plan saw on it. Anything else is not erased.
     pub(crate) contents: Vec<String>,
-    /// Also creates internal DRBD 9 metadata with so many bitmap slots. Since revision 1.
+    /// Also creates internal DRBD 9 metadata with so many bitmap slots.
     #[serde(default)]
     pub(crate) slots: Option<u32>,
 }

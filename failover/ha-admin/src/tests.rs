@@ -75,7 +75,6 @@ pub(crate) fn healthy() -> Survey {
             name: name.into(),
             destination: (role != Role::Primary).then(|| name.into()),
             login_error: None,
-            revision: 1,
             config: NodeConfig {
                 files: files.clone(),
                 applied,
@@ -439,10 +438,6 @@ fn apply_of_new_addresses_reconnects_drbd_and_keeps_the_node_ids() {
                 },
                 "refused: out-of-sync a",
             ),
-            (
-                |s| s.edit(0, "7788", "7799").nodes[1].revision = 0,
-                "refused: requirement-missing b",
-            ),
         ],
     );
     for network in 1..10 {
@@ -590,7 +585,6 @@ fn replacing_a_disk_or_node_is_refused_without_a_healthy_source_replica() {
                 "shared-secret new",
             ),
             (|s| s.nodes[1].facts.clear(), "refused: peer-connected r0"),
-            (|s| s.nodes[1].revision = 0, "format-disk@b exchange-keys@a"),
         ],
     );
 }
@@ -642,7 +636,6 @@ fn create_rerun_with_other_options_is_accepted_only_before_the_file_system_exist
                 |_| {},
                 "format-disk@a format-disk@b zero-disks@a exchange-keys@a install-config@a",
             ),
-            (|s| s.nodes[1].revision = 0, "format-disk@b exchange-keys@a"),
             // Its data may be the store's.
             (
                 |s| earlier(s, 0).disk(0).contents.push("btrfs".into()),

@@ -1,4 +1,7 @@
 //! What the operations and the program `backup` tell each other, and what each backup records of its cluster.
+//!
+//! `backup` is in a package of its own, so a node runs it as `backup admin` and writes a [`Request`] to it. This module is
+//! for that program; other programs use [`Restore`](crate::Restore) and [`MoveContainer`](crate::MoveContainer).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

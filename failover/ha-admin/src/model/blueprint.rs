@@ -161,11 +161,9 @@ pub(crate) struct ContainerHost {
     pub(crate) bridges: Vec<String>,
     /// The first user and group ID for unprivileged containers; `None` if root has no range.
     pub(crate) first_ids: Option<(u32, u32)>,
-    /// Its imports are confined, unlike those of release 0.2.1.
-    #[serde(default)]
+    /// Always true. A client of release 0.2.3 warns of unsafe imports without it.
     pub(crate) is_confined: bool,
-    /// It answers `Call::ReadExport`, unlike release 0.2.2.
-    #[serde(default)]
+    /// Always true. A client of release 0.2.3 ignores an archive's own settings without it.
     pub(crate) reads_exports: bool,
 }
 
@@ -176,10 +174,8 @@ pub(crate) struct Inspection {
     /// An earlier run has built the container.
     pub(crate) built: bool,
     /// The node has to be told when the container is in the placement.
-    #[serde(default)]
     pub(crate) unfinished: bool,
     /// Its init is systemd, as far as that is known beforehand.
-    #[serde(default)]
     pub(crate) systemd: bool,
 }
 

@@ -25,7 +25,6 @@ pub(crate) struct Examination {
     /// For each file of backup settings, whether its target is another host.
     pub(crate) backups: BTreeMap<String, bool>,
     /// For those whose target could not be examined, the reason.
-    #[serde(default)]
     pub(crate) unseen_targets: BTreeMap<String, String>,
     pub(crate) drills: BTreeMap<String, LastDrill>,
     pub(crate) agent: Vec<ResourceStatus>,
@@ -33,7 +32,6 @@ pub(crate) struct Examination {
     /// A digest of /etc/machine-id.
     pub(crate) machine: Option<u64>,
     /// By the name of the item.
-    #[serde(default)]
     pub(crate) ticks: BTreeMap<String, Tick>,
 }
 

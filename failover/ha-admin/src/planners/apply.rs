@@ -106,7 +106,6 @@ impl Apply {
         change.add_to(&mut plan, Activation::Full);
         restarts
             .into_iter()
-            .filter(|node| node.revision > 0)
             .for_each(|node| restart_statusd(&mut plan, node));
         Ok(plan)
     }

@@ -265,9 +265,7 @@ impl<'s> Change<'s> {
         let versions = self.common_versions();
         for NodeChange { node, new, .. } in self.nodes {
             let mut versions = versions.clone();
-            versions.retain(|path, version| {
-                node.revision > 0 && node.named.common.get(path) != Some(version)
-            });
+            versions.retain(|path, version| node.named.common.get(path) != Some(version));
             let commit = Call::Commit {
                 behind: behind.clone(),
                 files: Some(new),

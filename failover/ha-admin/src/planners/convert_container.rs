@@ -48,7 +48,6 @@ impl ConvertContainer {
         let Some((active, facts)) = active_store(&mut plan, &survey, resource) else {
             return Ok(plan);
         };
-        plan.require_revision(active, 2, OPERATION);
         let Some(container) = placed_container(&mut plan, facts, name) else {
             return Ok(plan);
         };

@@ -74,9 +74,6 @@ impl Create {
         members
             .iter()
             .for_each(|member| plan.require_software(member));
-        for member in members.iter().filter(|_| self.node_size.is_some()) {
-            plan.require_upgraded(member, "choose the size of Btrfs nodes");
-        }
         let mut change = Change::of(survey);
         change.require_applied(&mut plan, None, &|_| {});
         let earlier = survey
@@ -168,7 +165,7 @@ impl Create {
         };
         let created = change.next();
         let zeroed = Zeroed::default();
-        if blank && members.iter().all(|member| member.revision > 0) {
+        if blank {
             self.zero_disks(&mut plan, &members, &choices, zeroed.clone());
         }
         plan.exchange_keys(survey);

@@ -52,10 +52,7 @@ impl CreateContainer {
         };
         let (host, mut new) = (hosts.get(&active.name)?, self.clone());
         let mut findings = Vec::new();
-        if active.offers.reads_exports
-            && let Some(export) =
-                host.call::<Option<Export>>(&Call::ReadExport(new.clone().into()))?
-        {
+        if let Some(export) = host.call::<Option<Export>>(&Call::ReadExport(new.clone().into()))? {
             findings = new.take_over(export, &survey)?;
         }
         let new = new.completed(&survey)?;
@@ -186,14 +183,6 @@ impl CreateContainer {
             ));
         }
         if !inspection.built {
-            if !active.offers.is_confined {
-                plan.finding(Finding::warning(
-                    Code::RequirementMissing,
-                    &active.name,
-                    "it runs release 0.2.1, whose imports may lose files and keep device nodes",
-                    "upgrade it first",
-                ));
-            }
             plan.act(
                 &active.name,
                 "build-container",

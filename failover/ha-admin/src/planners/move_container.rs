@@ -77,7 +77,6 @@ impl MoveContainer {
             return Ok(plan);
         };
         for node in [sender, receiver] {
-            plan.require_revision(node, 2, OPERATION);
             plan.require_installed(node, "ha-failover-backup", node.inventory.has_backup);
         }
         if plan.is_refused() {

@@ -81,14 +81,6 @@ impl RemoveContainer {
             plan.finding(finding);
             return Ok(plan);
         }
-        if !self.keep_data && facts.data_users.is_none() {
-            plan.finding(Finding::warning(
-                Code::RequirementMissing,
-                &active.name,
-                "it runs release 0.2.1, which cannot tell whether another container uses this data",
-                "check that yourself, or upgrade it first",
-            ));
-        }
         for finding in facts.data_in_use(name) {
             plan.finding(finding);
         }

@@ -63,10 +63,6 @@ impl RemoveStore {
         };
         let mut plan = Plan::new(OPERATION, Some(name));
         plan.require_all_nodes(&survey);
-        survey
-            .nodes
-            .iter()
-            .for_each(|node| plan.require_revision(node, 2, OPERATION));
         if !plan.is_refused() {
             require_removable(&mut plan, hosts, &survey, &resource)?;
         }

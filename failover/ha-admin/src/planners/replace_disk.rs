@@ -360,7 +360,6 @@ impl Replica<'_> {
         disks.take(plan, data, layout, Some(volume.minor));
         if is_tight {
             disks.with_one_slot();
-            plan.require_upgraded(target, "create metadata with one bitmap slot");
             plan.finding(Finding::warning(
                 Code::ActivityLogMayBeSkipped,
                 node,

@@ -168,10 +168,8 @@ impl ReplaceNode {
             }
         }
         change.supply(node);
-        // A tiebreaker needs no secrets. Release 0.2.1 would overwrite the node's own files.
-        if resources.iter().any(|r| r.has_data(node))
-            && (target.revision > 0 || target.config.files.placement.is_empty())
-        {
+        // A tiebreaker needs no secrets.
+        if resources.iter().any(|r| r.has_data(node)) {
             plan.act(
                 node,
                 "copy-files",
@@ -189,10 +187,7 @@ impl ReplaceNode {
                     .as_ref()
                     .is_some_and(|a| a.watchdog != Watchdog::Off)
         };
-        if target.revision > 0
-            && target.inventory.units.is_some()
-            && resources.iter().any(needs_watchdog)
-        {
+        if target.inventory.units.is_some() && resources.iter().any(needs_watchdog) {
             plan.call(
                 node,
                 "set-up-watchdog",

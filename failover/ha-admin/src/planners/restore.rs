@@ -75,7 +75,6 @@ impl Restore {
         let Some((active, facts)) = active_store(&mut plan, &survey, &resource) else {
             return Ok(plan);
         };
-        plan.require_revision(active, 2, OPERATION);
         if plan.is_refused() {
             return Ok(plan);
         }

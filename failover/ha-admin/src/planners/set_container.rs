@@ -93,12 +93,11 @@ impl Plan<'_> {
         if limits.is_empty() {
             return;
         }
-        self.require_revision(active, 2, "set limits");
         let (resource, name) = (resource.to_owned(), name.to_owned());
         for node in survey
             .nodes
             .iter()
-            .filter(|it| it.revision >= 2 && it.facts.contains_key(&resource))
+            .filter(|it| it.facts.contains_key(&resource))
         {
             let (resource, name) = (resource.clone(), name.clone());
             self.check(

@@ -29,27 +29,6 @@ impl Plan<'_> {
         }
     }
 
-    /// Refuses a node with release 0.2.1, which cannot do `what`.
-    pub(crate) fn require_upgraded(&mut self, node: &NodeSurvey, what: &str) {
-        self.require_revision(node, 1, what);
-    }
-
-    /// The same for a node whose protocol is older than `revision`.
-    pub(crate) fn require_revision(&mut self, node: &NodeSurvey, revision: u32, what: &str) {
-        if node.revision < revision {
-            let evidence = format!(
-                "it runs release 0.2.{}, which cannot {what}",
-                node.revision + 1
-            );
-            self.finding(Finding::error(
-                Code::RequirementMissing,
-                &node.name,
-                evidence,
-                "upgrade it first",
-            ));
-        }
-    }
-
     pub(crate) fn exchange_keys(&mut self, survey: &Survey) {
         let text = "install restricted peer keys and host keys on all nodes";
         self.act(

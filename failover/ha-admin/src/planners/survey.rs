@@ -44,7 +44,6 @@ pub(crate) struct NodeSurvey {
     pub(crate) destination: Option<String>,
     /// Why its `ssh` entry in the placement did not work, if an earlier entry did.
     pub(crate) login_error: Option<String>,
-    pub(crate) revision: u32,
     pub(crate) config: NodeConfig,
     pub(crate) inventory: Inventory,
     /// By resource. A node whose files are invalid has none.
@@ -75,7 +74,6 @@ impl NodeSurvey {
             name: host.name().to_owned(),
             destination: host.destination().map(str::to_owned),
             login_error: host.login_error.clone(),
-            revision: host.revision,
             config,
             inventory: host.call(&Call::Inventory)?,
             facts,
@@ -171,12 +169,7 @@ impl Survey {
         let mut paths = BTreeSet::from_iter(more);
         // A later node may name a file that an earlier one has too.
         for _ in 0..2 {
-            for (node, host) in self
-                .nodes
-                .iter_mut()
-                .zip(hosts.iter())
-                .filter(|(node, _)| node.revision > 0)
-            {
+            for (node, host) in self.nodes.iter_mut().zip(hosts.iter()) {
                 if node.named.contents.is_empty() || !node.named.contents.keys().eq(&paths) {
                     node.named = host.call(&Call::ReadNamedFiles(paths.clone()))?;
                     paths.extend(node.named.contents.keys().cloned());

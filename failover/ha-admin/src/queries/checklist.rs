@@ -4,7 +4,7 @@ mod items;
 
 use std::fmt;
 
-use ha_failover::{ErrorKind, ExitStatus, Placement, Result};
+use ha_failover::{ExitStatus, Placement, Result};
 use serde::Serialize;
 
 use crate::base::error::usage;
@@ -42,14 +42,7 @@ impl Checklist {
         let mut nodes = Vec::new();
         for host in hosts.iter() {
             let (name, is_local) = (host.name().to_owned(), host.destination().is_none());
-            let examined = match host.revision {
-                0 => Err(ha_failover::Error::new(
-                    ErrorKind::Peer,
-                    "it runs release 0.2.1; upgrade it",
-                )),
-                _ => host.call::<Examination>(&Call::Examine { doctor: is_local }),
-            };
-            match examined {
+            match host.call::<Examination>(&Call::Examine { doctor: is_local }) {
                 Ok(examination) => nodes.push((name, examination)),
                 Err(e) if is_local => return Err(e),
                 Err(e) => silent.push((name, e.chain())),
@@ -90,10 +83,7 @@ impl Checklist {
             at: ha_failover::node::wall_clock(),
         };
         let call = Call::Tick(items.iter().map(|it| (it.clone(), tick.clone())).collect());
-        hosts
-            .iter()
-            .filter(|host| host.revision >= 2)
-            .try_for_each(|host| host.call(&call))
+        hosts.iter().try_for_each(|host| host.call(&call))
     }
 
     fn count(&self, state: ItemState) -> usize {

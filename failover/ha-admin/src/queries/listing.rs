@@ -45,10 +45,6 @@ impl ContainerList {
                     .active(name)
                     .map_err(|e| e.chain())
                     .and_then(|active| match active {
-                        Some(host) if host.revision < 2 => Err(format!(
-                            "{} runs an earlier release; upgrade it",
-                            host.name()
-                        )),
                         Some(host) => host
                             .call(&Call::ListContainers {
                                 resource: name.clone(),

@@ -11,7 +11,7 @@ use crate::base::error::{Context, failed};
 
 pub(super) struct ClientWatch {
     limit: Duration,
-    /// A client of release 0.2.1 sends no heartbeats.
+    /// A client on this node sends no heartbeats, because its end closes the pipe.
     has_heartbeat: bool,
 }
 

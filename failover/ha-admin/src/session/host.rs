@@ -13,7 +13,7 @@ use ha_failover::{Error, ErrorKind, Facts, Request, Result};
 use serde::de::DeserializeOwned;
 
 use crate::base::error::{Context, failed};
-use crate::protocol::{Call, CommandOutput, Greeting, HEARTBEAT, Reply, VERSION};
+use crate::protocol::{Call, CommandOutput, Greeting, HEARTBEAT, REVISION, Reply, VERSION};
 
 /// Leaves time to type a password.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -24,7 +24,6 @@ const POLL: Duration = Duration::from_millis(200);
 pub struct Host {
     name: String,
     destination: Option<String>,
-    pub(crate) revision: u32,
     /// Why its `ssh` entry in the placement did not work, if an earlier entry did.
     pub(crate) login_error: Option<String>,
     transport: Mutex<Box<dyn Transport>>,
@@ -184,13 +183,11 @@ impl Host {
     pub(crate) fn new(
         name: &str,
         destination: Option<String>,
-        revision: u32,
         transport: impl Transport + 'static,
     ) -> Self {
         Host {
             name: name.to_owned(),
             destination,
-            revision,
             login_error: None,
             transport: Mutex::new(Box::new(transport)),
         }
@@ -214,7 +211,7 @@ impl Host {
                 break greeting;
             }
         };
-        if greeting.revision >= 1 && destination.is_some() {
+        if destination.is_some() {
             session.start_heartbeat();
         }
         let wrong = |why: &str, remedy: &str| {
@@ -225,8 +222,12 @@ impl Host {
                 "ssh logged in with the restricted peer key, which cannot change the configuration",
                 "use your own login: forward your agent, or add --ssh-option IdentityFile=KEY",
             ),
+            Some(VERSION) if greeting.revision < REVISION => wrong(
+                "it runs a release before 0.2.3, which this release cannot administer",
+                "upgrade all nodes to 0.2.3 first, and then to this release",
+            ),
             Some(VERSION) if drbd_conf::same_host(name, &greeting.node) => {
-                Ok(Host::new(name, destination, greeting.revision, session))
+                Ok(Host::new(name, destination, session))
             }
             Some(VERSION) => wrong(
                 &format!("the login leads to a host named {}", greeting.node),
@@ -317,6 +318,36 @@ impl Host {
             Reply::Failed { message, remedy } => Err(remedy
                 .into_iter()
                 .fold(failed(format!("{name}: {message}")), Error::remedy)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    fn greeted_with(greeting: &str) -> Result<Host> {
+        let mut server = Command::new("echo");
+        server.arg(greeting);
+        Host::open("b", None, server)
+    }
+
+    #[test]
+    fn handshake_refuses_a_node_before_release_0_2_3() {
+        for greeting in [
+            r#"{"admin_protocol":1,"node":"b"}"#,
+            r#"{"admin_protocol":1,"node":"b","revision":1}"#,
+        ] {
+            let error = greeted_with(greeting).unwrap_err();
+            // With `Peer`, the node would count as down, and an operation could go on without it.
+            assert_eq!(error.kind(), ErrorKind::Usage);
+            assert!(error.chain().starts_with("b: it runs a release before"));
+            assert!(error.hint().unwrap().contains("to 0.2.3 first"));
+        }
+        for revision in [2, 3] {
+            let greeting = format!(r#"{{"admin_protocol":1,"node":"b","revision":{revision}}}"#);
+            assert_eq!(greeted_with(&greeting).unwrap().name(), "b");
         }
     }
 }

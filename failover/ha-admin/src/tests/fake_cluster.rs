@@ -12,7 +12,7 @@ use super::healthy;
 use crate::model::files::Files;
 use crate::model::named::{NamedFile, NamedFiles};
 use crate::planners::survey::{NodeSurvey, Survey};
-use crate::protocol::{Applied, Call, REVISION, Reply};
+use crate::protocol::{Applied, Call, Reply};
 use crate::session::host::{Host, Transport};
 use crate::{Admin, Hosts};
 
@@ -90,12 +90,7 @@ impl FakeCluster {
                 state,
                 has_timed_out: false,
             };
-            Host::new(
-                name,
-                (index != local).then(|| name.into()),
-                REVISION,
-                session,
-            )
+            Host::new(name, (index != local).then(|| name.into()), session)
         };
         let admin = Admin::new("/etc/ha-failover/placement.toml", names[local]);
         Hosts::new(

@@ -86,8 +86,6 @@ impl Change<'_> {
                 ));
             }
             up.sort_by_key(|n| n.node.is_active(name));
-            up.iter()
-                .for_each(|n| plan.require_upgraded(n.node, "change its connections"));
             all.push(Rewiring {
                 resource: name.clone(),
                 nodes: up.iter().map(|n| n.node.name.clone()).collect(),

@@ -16,8 +16,7 @@ impl NodeChange<'_> {
     /// Whether it has a use for the file. A tiebreaker needs no secrets, and a package brings its own directory.
     fn takes(&self, path: &Path) -> bool {
         let (node, inventory) = (self.node, &self.node.inventory);
-        node.revision > 0
-            && self.new.resources().iter().any(|r| r.has_data(&node.name))
+        self.new.resources().iter().any(|r| r.has_data(&node.name))
             && (path != Path::new(NOTIFY) || inventory.has_statusd)
             && (!path.starts_with(BACKUP_DIR) || inventory.has_backup)
     }

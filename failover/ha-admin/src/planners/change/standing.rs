@@ -22,7 +22,7 @@ impl Survey {
             else {
                 return false;
             };
-            // A node with release 0.2.1 records no generation, and an interrupted change leaves only the files.
+            // A record that release 0.2.1 stored has no generation, and an interrupted change leaves only the files.
             let has_it = [node.config.settled(), &node.config.files]
                 .into_iter()
                 .chain(node.config.applied.iter().map(|a| &a.files));

@@ -167,8 +167,7 @@ impl EnableAutomatic {
             Some(Engine::Witness(witness)) => Some(witness),
             _ => None,
         };
-        let is_ready =
-            survey.unreachable.is_empty() && survey.nodes.iter().all(|node| node.revision > 0);
+        let is_ready = survey.unreachable.is_empty();
         let etcd = (is_ready && (witness.is_some() || present.as_ref().is_some_and(is_managed)))
             .then(|| {
                 EtcdSurvey::take(
@@ -319,13 +318,8 @@ impl EnableAutomatic {
     }
 
     /// Sets or removes `client_lease`, with the pings that it needs. Call it after the other settings were changed.
-    fn set_client_lease(&self, change: &mut Change<'_>, survey: &Survey) -> Result<()> {
-        // Release 0.2.2 rejects the key.
-        let is_known = survey.nodes.iter().all(|node| node.revision >= 2);
-        if self.client_lease.is_some() && !is_known {
-            return Err(usage("a node's release has no client lease").remedy("upgrade it first"));
-        }
-        let fits = is_known && is_timed_tightly(change.local())?;
+    fn set_client_lease(&self, change: &mut Change<'_>) -> Result<()> {
+        let fits = is_timed_tightly(change.local())?;
         let is_retimed = self.timing.is_some() || self.lease.is_some();
         for resource in change.local().placement()?.resources {
             let table = automatic_table(change.local(), &resource.name)?;
@@ -488,7 +482,7 @@ impl EnableAutomatic {
             })?;
         }
         if !by_quorum {
-            self.set_client_lease(&mut change, survey)?;
+            self.set_client_lease(&mut change)?;
         } else if self.client_lease.is_some() {
             return Err(usage("a client lease needs etcd").remedy("omit --client-lease"));
         }
@@ -517,7 +511,7 @@ impl EnableAutomatic {
             });
         }
         let watchdog = model.get("watchdog").and_then(Item::as_str) != Some(text_of(Watchdog::Off));
-        let heartbeat = model.contains_key("heartbeat") && agents.iter().all(|it| it.revision >= 2);
+        let heartbeat = model.contains_key("heartbeat");
         start_agents(&mut plan, survey, &agents, &resources, watchdog, heartbeat);
         Ok(plan)
     }

@@ -21,7 +21,7 @@ use crate::model::named::{BACKUP_HOST_KEYS, BACKUP_KEY, NamedFile, backup_settin
 use crate::model::units::backup_timers;
 use crate::plan::Plan;
 use crate::planners::change::{Activation, Change, NodeChange, Stage};
-use crate::planners::survey::{NodeSurvey, Survey};
+use crate::planners::survey::Survey;
 use crate::protocol::Call;
 use crate::session::hosts::Hosts;
 
@@ -117,8 +117,8 @@ pub(crate) struct Login {
     pub(crate) private_key: Vec<u8>,
     pub(crate) public_key: String,
     pub(crate) host_keys: Vec<String>,
-    /// The script that confines the key. Nodes of release 0.2.2 cannot test the target through it.
-    pub(crate) forced_command: Option<String>,
+    /// The script that confines the key.
+    pub(crate) forced_command: String,
 }
 
 impl Login {
@@ -127,7 +127,7 @@ impl Login {
         hosts: &Hosts,
         host: &str,
         present: Option<&NamedFile>,
-        forced_command: Option<String>,
+        forced_command: String,
     ) -> Result<Self> {
         let printed = hosts.run_script(host, HOST_KEYS)?;
         let host_keys = BTreeSet::from_iter(
@@ -177,18 +177,13 @@ impl Login {
 
     /// The key keeps its earlier directories, so that a rollback finds them usable.
     fn authorize_script(&self, dir: &str) -> String {
-        let (install, options) = match &self.forced_command {
-            Some(script) => (
-                format!(
-                    "printf %s {} >$gate.new; mv $gate.new $gate\n\
-                     grep -qsxF -e {dir} $gate.dirs || printf '%s\\n' {dir} >>$gate.dirs\n",
-                    quoted(script),
-                    dir = quoted(dir)
-                ),
-                r#"restrict,command=\"sh $gate\""#,
-            ),
-            None => (String::new(), "restrict"),
-        };
+        let install = format!(
+            "printf %s {} >$gate.new; mv $gate.new $gate\n\
+             grep -qsxF -e {dir} $gate.dirs || printf '%s\\n' {dir} >>$gate.dirs\n",
+            quoted(&self.forced_command),
+            dir = quoted(dir)
+        );
+        let options = r#"restrict,command=\"sh $gate\""#;
         // A file that may be a link is replaced only if it has an older line for this key.
         format!(
             "{}{install}line=\"{options} $key\"; grep -qxF \"$line\" $f || {{\n\
@@ -295,14 +290,14 @@ impl EnableBackups {
             .find_map(|node| node.named.get(BACKUP_KEY));
         let host = self.target.host.as_ref().filter(|_| self.install_key);
         let nodes = survey.data_nodes();
-        let is_ready = |node: &&NodeSurvey| node.revision >= 2 && node.inventory.has_backup;
+        // The plan refuses a node without the package.
         let asked = nodes
             .first()
-            .filter(|_| host.is_some() && nodes.iter().all(is_ready));
+            .filter(|_| host.is_some() && nodes.iter().all(|node| node.inventory.has_backup));
         let forced_command = asked
             .map(|node| hosts.get(&node.name)?.call(&Call::ForcedCommand))
             .transpose()?;
-        let login = host.map(|host| {
+        let login = host.zip(forced_command).map(|(host, forced_command)| {
             Login::prepare(hosts, host, present, forced_command)
                 .map_err(|e| refusal(Code::MachineUnusable, host, &e))
         });
@@ -388,17 +383,8 @@ impl EnableBackups {
         if plan.is_refused() {
             return Ok(plan);
         }
-        let is_confined = login.as_ref().is_some_and(|it| it.forced_command.is_some());
+        let is_confined = login.is_some();
         if let Some((host, login)) = self.target.host.as_ref().zip(login) {
-            if login.forced_command.is_none() {
-                let problem = "a node runs release 0.2.2, so the key gets a shell there";
-                plan.finding(Finding::warning(
-                    Code::WeakPromise,
-                    host,
-                    problem,
-                    "repeat the command after the upgrade",
-                ));
-            }
             let authorize = Action::Script(
                 Machine::Other(host.clone()),
                 login.authorize_script(&self.target.dir),

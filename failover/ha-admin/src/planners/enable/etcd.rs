@@ -69,7 +69,7 @@ pub(crate) fn configured_members(
     hosts: &Hosts,
     survey: &Survey,
 ) -> Result<Vec<(String, SocketAddr)>> {
-    for node in survey.data_nodes().iter().filter(|node| node.revision > 0) {
+    for node in survey.data_nodes() {
         let members = Machine::Node(node.name.clone()).inspect(hosts)?.members;
         if members.iter().any(|(name, _)| *name == node.name) {
             return Ok(members);

@@ -15,10 +15,6 @@ pub(super) fn begin<'s>(
     let (mut plan, change) = (Plan::new(operation, None), Change::of(survey));
     plan.suggest(crate::planners::next_step::after(operation, survey));
     plan.require_all_nodes(survey);
-    survey
-        .nodes
-        .iter()
-        .for_each(|node| plan.require_upgraded(node, operation));
     change.require_applied(&mut plan, except, &|_| {});
     (plan, change)
 }
@@ -31,7 +27,7 @@ impl Plan<'_> {
         package: &str,
         is_installed: bool,
     ) {
-        if !is_installed && node.revision > 0 {
+        if !is_installed {
             let remedy = format!("run `apt install ./{package}_*.deb` there");
             self.finding(Finding::error(
                 Code::ProgramMissing,

@@ -101,10 +101,6 @@ fn a_fence_device_is_tested_before_it_is_used() {
             (|_| {}, "lanplus = true"),
             (|s| _ = s.lose_peer(), "refused: node-not-reached b"),
             (
-                |s| s.nodes[1].revision = 0,
-                "refused: requirement-missing b",
-            ),
-            (
                 |s| _ = s.edit(1, "20s", "25s"),
                 "refused: placement-differs b",
             ),
@@ -140,12 +136,6 @@ fn an_existing_etcd_is_tested_before_the_agents_start() {
             .for_each(|node| node.inventory.has_agent = true);
         survey
     }
-    fn upgrade(survey: &mut Survey) {
-        install(survey)
-            .nodes
-            .iter_mut()
-            .for_each(|node| node.revision = 2);
-    }
     check(
         |survey| enable.plan_from(survey, None),
         &[
@@ -155,8 +145,8 @@ fn an_existing_etcd_is_tested_before_the_agents_start() {
                 |s| _ = install(s),
                 "heartbeat = { port = 7700, timeout = \"750ms\" }",
             ),
-            (upgrade, "client_lease = \"7s\""),
-            (upgrade, "ping-int 1;"),
+            (|s| _ = install(s), "client_lease = \"7s\""),
+            (|s| _ = install(s), "ping-int 1;"),
             (
                 |s| _ = install(s),
                 "enable-units@b arm@a await-agent@a await-agent@b",
