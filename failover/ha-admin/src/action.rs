@@ -6,27 +6,64 @@ mod transfer;
 mod wait;
 
 use std::collections::BTreeMap;
+use std::marker::PhantomData;
 
 use ha_container::migration::Scope;
 use ha_failover::{Attestation, Request, Result};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::base::error::failed;
 use crate::base::parallel::side_by_side;
 use crate::ensemble::{Ensemble, Machine};
 use crate::model::backup_program::Move;
 use crate::progress::reporter::Reporter;
-use crate::protocol::{Call, DiskInfo, SshIdentity};
+use crate::protocol::{Call, TypedCall, call};
 use crate::session::host::Host;
 use crate::session::hosts::Hosts;
+
+/// A call that a plan keeps for later, of any type whose reply can be read as an `R`.
+pub(crate) struct Deferred<R> {
+    pub(crate) call: Call,
+    reply: PhantomData<R>,
+}
+
+/// Remarks for the operator, or null from a call that has no result.
+pub(crate) type Notes = Option<Vec<String>>;
+
+/// The JSON of this type is also that of an `R`.
+pub(crate) trait ReadableAs<R> {}
+impl<R> ReadableAs<R> for R {}
+impl ReadableAs<Notes> for () {}
+impl ReadableAs<Notes> for Vec<String> {}
+
+impl<R> Deferred<R> {
+    pub(crate) fn new(call: impl TypedCall<Reply: ReadableAs<R>>) -> Self {
+        Deferred {
+            call: call.into_call(),
+            reply: PhantomData,
+        }
+    }
+}
+
+impl<R: Serialize + DeserializeOwned> TypedCall for Deferred<R> {
+    type Reply = R;
+
+    fn into_call(self) -> Call {
+        self.call
+    }
+}
 
 /// What a step does on its node. Each is safe to repeat.
 pub(crate) enum Action {
     /// One call, whose reply is a list of notes.
-    Call(Call),
-    /// The same, with a list of what the result lacks.
-    Finish(Call),
+    Call(Deferred<Notes>),
+    /// Its reply lists what the container lacks.
+    Finish(call::FinishContainer),
     /// Like [`Action::Call`]; a failure only makes the operation incomplete, with this text.
-    Try(Call, String),
+    Try(Deferred<Notes>, String),
+    /// It has nothing to roll back and may take long, so a signal ends it.
+    Build(call::BuildContainer),
     ExchangeKeys,
     /// From the local node.
     CopyFiles,
@@ -85,9 +122,13 @@ pub(crate) enum Action {
 }
 
 impl Action {
+    pub(crate) fn call(call: impl TypedCall<Reply: ReadableAs<Notes>>) -> Self {
+        Action::Call(Deferred::new(call))
+    }
+
     /// A single-node operation, which has its own plan, journal and ledger.
     pub(crate) fn operate(resource: &str, request: Request) -> Self {
-        Action::Call(Call::Operate {
+        Action::call(call::Operate {
             resource: resource.to_owned(),
             request: request.into(),
         })
@@ -123,27 +164,24 @@ impl Action {
                 .collect::<Result<Vec<_>>>()
         };
         match self {
-            // It has nothing to roll back, and may take long.
-            Action::Call(build @ Call::BuildContainer(_)) => {
-                host.call_until(&build, &|| reporter.is_cancelled())
-            }
+            Action::Build(call) => host.call_until(call, &|| reporter.is_cancelled()),
             Action::Try(call, left) => {
-                if let Err(error) = with_notes(host, &call, reporter) {
+                if let Err(error) = with_notes(host, call, reporter) {
                     reporter.omit(format!("{left} ({})", error.chain()));
                 }
                 Ok(())
             }
-            Action::Call(call) => with_notes(host, &call, reporter),
+            Action::Call(call) => with_notes(host, call, reporter),
             Action::Finish(call) => {
-                host.call::<Vec<String>>(&call)?
+                host.call(call)?
                     .into_iter()
                     .for_each(|what| reporter.omit(what));
                 Ok(())
             }
             Action::ExchangeKeys => exchange_keys(hosts, reporter),
             Action::CopyFiles => {
-                let files = hosts.local().call(&Call::ReadAuxiliaryFiles)?;
-                with_notes(host, &Call::WriteAuxiliaryFiles(files), reporter)
+                let files = hosts.local().call(call::ReadAuxiliaryFiles)?;
+                with_notes(host, call::WriteAuxiliaryFiles(files), reporter)
             }
             Action::Prepare {
                 resource,
@@ -189,8 +227,8 @@ impl Action {
             }
             Action::BackUp { resource } => {
                 unlock(hosts)?;
-                let omitted: Vec<String> =
-                    host.call_until(&Call::BackUp { resource }, &|| reporter.is_cancelled())?;
+                let omitted =
+                    host.call_until(call::BackUp { resource }, &|| reporter.is_cancelled())?;
                 omitted.into_iter().for_each(|what| reporter.omit(what));
                 Ok(())
             }
@@ -218,13 +256,15 @@ impl Action {
 }
 
 fn unlock(hosts: &Hosts) -> Result<()> {
-    hosts
-        .iter()
-        .try_for_each(|host| host.call::<()>(&Call::Unlock))
+    hosts.iter().try_for_each(|host| host.call(call::Unlock))
 }
 
-fn with_notes(host: &Host, call: &Call, reporter: &mut Reporter<'_>) -> Result<()> {
-    let notes: Option<Vec<String>> = host.call(call)?;
+fn with_notes(
+    host: &Host,
+    call: impl TypedCall<Reply: ReadableAs<Notes>>,
+    reporter: &mut Reporter<'_>,
+) -> Result<()> {
+    let notes = host.call(Deferred::<Notes>::new(call))?;
     notes
         .into_iter()
         .flatten()
@@ -235,15 +275,12 @@ fn with_notes(host: &Host, call: &Call, reporter: &mut Reporter<'_>) -> Result<(
 fn exchange_keys(hosts: &Hosts, reporter: &mut Reporter<'_>) -> Result<()> {
     let mut identities = BTreeMap::new();
     for host in hosts.iter() {
-        identities.insert(
-            host.name().to_owned(),
-            host.call::<SshIdentity>(&Call::SshIdentity)?,
-        );
+        identities.insert(host.name().to_owned(), host.call(call::SshIdentity)?);
     }
     hosts.iter().try_for_each(|host| {
         let mut peers = identities.clone();
         peers.remove(host.name());
-        with_notes(host, &Call::Trust(peers), reporter)
+        with_notes(host, call::Trust(peers), reporter)
     })
 }
 
@@ -267,7 +304,7 @@ fn in_parallel(resource: &str, requests: Vec<(&Host, Request)>) -> Result<()> {
 /// An agent may have attached the old disk again before drbd.conf was changed.
 fn require_attached(host: &Host, resource: &str, volume: u16) -> Result<()> {
     if let Some(volume) = host.facts(resource)?.conf.volumes.get(&volume) {
-        let info: DiskInfo = host.call(&Call::InspectDisk {
+        let info = host.call(call::InspectDisk {
             path: volume.disk.clone(),
             slot: None,
         })?;

@@ -8,7 +8,7 @@ use ha_failover::Result;
 use ha_failover::placement::Timing;
 
 use crate::base::ssh::quoted;
-use crate::protocol::{Call, EtcdLogin};
+use crate::protocol::{EtcdLogin, call};
 use crate::session::hosts::Hosts;
 use certificates::Certificates;
 
@@ -28,7 +28,7 @@ pub(crate) enum Machine {
 impl Machine {
     pub(crate) fn run(&self, hosts: &Hosts, script: &str) -> Result<String> {
         match self {
-            Machine::Node(name) => hosts.get(name)?.call(&Call::Script(script.to_owned())),
+            Machine::Node(name) => hosts.get(name)?.call(call::Script(script.to_owned())),
             Machine::Other(destination) => hosts.run_script(destination, script),
         }
     }

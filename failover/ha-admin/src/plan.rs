@@ -8,10 +8,12 @@ use std::sync::atomic::AtomicBool;
 
 use ha_failover::{Attestation, Code, Finding, Result, Severity};
 
-use crate::action::Action;
+use crate::action::{Action, Deferred};
 use crate::progress::reporter::Reporter;
 use crate::progress::summary::{Difference, PlanSummary, PlannedStep};
+#[cfg(test)]
 use crate::protocol::Call;
+use crate::protocol::TypedCall;
 use crate::session::hosts::Hosts;
 
 type Closure<'a> = Box<dyn FnOnce(&mut Reporter<'_>) -> Result<()> + 'a>;
@@ -54,7 +56,7 @@ pub struct Plan<'a> {
     summary: PlanSummary,
     entries: Vec<Entry<'a>>,
     /// Calls that return findings about the plan, each with its node.
-    checks: Vec<(String, Call)>,
+    checks: Vec<(String, Deferred<Vec<Finding>>)>,
     /// Findings of those calls, by code and subject, that the plan's own steps remove.
     waived: Vec<(Code, String)>,
     hosts: Option<&'a Hosts>,
@@ -207,8 +209,8 @@ impl<'a> Plan<'a> {
     }
 
     /// Has a node judge what the plan proposes, in [`Plan::bind`].
-    pub(crate) fn check(&mut self, node: &str, call: Call) {
-        self.checks.push((node.to_owned(), call));
+    pub(crate) fn check(&mut self, node: &str, call: impl TypedCall<Reply = Vec<Finding>>) {
+        self.checks.push((node.to_owned(), Deferred::new(call)));
     }
 
     pub(crate) fn waive(&mut self, code: Code, subject: &str) {
@@ -219,7 +221,7 @@ impl<'a> Plan<'a> {
     pub(crate) fn bind(&mut self, hosts: &'a Hosts) -> Result<()> {
         self.hosts = Some(hosts);
         for (node, call) in std::mem::take(&mut self.checks) {
-            for mut finding in hosts.get(&node)?.call::<Vec<Finding>>(&call)? {
+            for mut finding in hosts.get(&node)?.call(call)? {
                 if self
                     .waived
                     .contains(&(finding.code, finding.subject.clone()))
@@ -247,7 +249,7 @@ impl<'a> Plan<'a> {
                 step,
                 work: Work::Action(action),
             }) => match &**action {
-                Action::Call(call) => Some((&*step.node, call)),
+                Action::Call(deferred) => Some((&*step.node, &deferred.call)),
                 _ => None,
             },
             _ => None,

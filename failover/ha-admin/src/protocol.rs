@@ -1,21 +1,17 @@
 //! The JSON lines between an operation and `failover serve-admin`.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+pub(crate) mod call;
+
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ha_failover::Request;
-use ha_failover::disarmed::Mode;
 use serde::{Deserialize, Serialize};
 
-use crate::model::backup_program::{Backup, Move, MoveStep, Selection};
-use crate::model::blueprint::CreateContainer;
-use crate::model::examination::Tick;
+use crate::model::backup_program::Backup;
 use crate::model::files::Files;
 use crate::model::generation::Generation;
-use crate::model::limits::Limits;
-use crate::model::named::{Contents, Version};
+pub(crate) use call::{Call, TypedCall};
 
 pub(crate) const VERSION: u32 = 1;
 /// Counts compatible additions. A client refuses a server below this revision, which is that of release 0.2.3.
@@ -47,280 +43,6 @@ pub(crate) struct Greeting {
     /// The oldest servers omit it, and must still get the message that refuses them.
     #[serde(default)]
     pub(crate) revision: u32,
-}
-
-/// A request to one node. It may hold secrets, so it has no `Debug`.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Call {
-    Facts {
-        resource: String,
-        /// Also the other users of this container's data.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        removing: Option<String>,
-    },
-    Drbd {
-        resource: String,
-    },
-    Operate {
-        resource: String,
-        request: Box<Request>,
-    },
-    Command {
-        arguments: Vec<String>,
-        timeout: Duration,
-    },
-    ContainerHost,
-    /// Returns the settings that the container's archive carries.
-    ReadExport(Box<CreateContainer>),
-    InspectContainer(Box<CreateContainer>),
-    BuildContainer(Box<CreateContainer>),
-    /// Only for a node whose [`Inspection`](crate::model::blueprint::Inspection) asks for it. The reply lists what the copy lacks.
-    FinishContainer {
-        resource: String,
-        name: String,
-    },
-    Diagnostics,
-    Inventory,
-    Resolves {
-        name: String,
-    },
-    CheckNewStore {
-        address: SocketAddr,
-        mount: PathBuf,
-    },
-    Preflight,
-    /// Also takes the node's configuration lock.
-    ReadConfig,
-    Unlock,
-    Validate {
-        old: Files,
-        new: Files,
-        /// Whether the backing devices must exist already.
-        #[serde(default)]
-        check_disks: bool,
-    },
-    Install {
-        old: Files,
-        new: Files,
-        #[serde(default)]
-        operation: Option<String>,
-    },
-    Reconnect {
-        resource: String,
-    },
-    Restore {
-        old: Files,
-    },
-    /// Removes the configuration of a node that has left the cluster.
-    Retire,
-    Reload,
-    ReloadAgent {
-        resource: String,
-    },
-    Commit {
-        behind: BTreeSet<String>,
-        /// Without them, the files on disk are recorded.
-        #[serde(default)]
-        files: Option<Files>,
-        #[serde(default)]
-        generation: Option<Generation>,
-        /// The named files that all nodes now have in common.
-        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-        versions: BTreeMap<PathBuf, Version>,
-    },
-    ReadAuxiliaryFiles,
-    WriteAuxiliaryFiles(Vec<AuxiliaryFile>),
-    InspectDisk {
-        path: PathBuf,
-        slot: Option<u32>,
-    },
-    Format {
-        resource: String,
-        detach: Option<u16>,
-        disks: Vec<Format>,
-    },
-    SshIdentity,
-    Trust(BTreeMap<String, SshIdentity>),
-    Enroll,
-    EnableUnits(BTreeSet<String>),
-    DisableUnits(BTreeSet<String>),
-    RestartUnit(String),
-    /// Reads these files, and those that the node's own configuration names.
-    ReadNamedFiles(BTreeSet<PathBuf>),
-    WriteNamedFiles(Contents),
-    TestFenceDevices,
-    TestNotification,
-    /// Creates and removes a file in a directory, through the ssh command line unless that is empty.
-    TestTarget {
-        ssh: Vec<String>,
-        dir: String,
-    },
-    /// Fails unless a unit that has just been started keeps running.
-    RequireRunning(String),
-    /// Takes a snapshot and sends it. The reply lists what the backup lacks.
-    BackUp {
-        resource: String,
-    },
-    /// Ends the monitoring of a store's backup jobs.
-    ForgetBackups {
-        resource: String,
-    },
-    /// The address from which the node reaches this one.
-    AddressFor(IpAddr),
-    /// Runs a shell script, and replies with its output.
-    Script(String),
-    Etcd(EtcdLogin, EtcdRequest),
-    SetUpWatchdog,
-    RemoveWatchdog,
-    AgentStatuses,
-    Disarm {
-        mode: Mode,
-        /// A failure is then expected, and no error.
-        etcd_is_gone: bool,
-    },
-    Arm,
-    /// Deletes the record in etcd, and returns to manual mode.
-    Forget {
-        resource: String,
-        etcd_is_gone: bool,
-    },
-    Examine {
-        doctor: bool,
-    },
-    /// Has a blank device zero itself for a few seconds, from an offset on.
-    Zero {
-        device: PathBuf,
-        from: u64,
-    },
-    /// The size of a Btrfs metadata node, if the store is mounted there.
-    NodeSize {
-        resource: String,
-    },
-    /// The reply is the script that confines the backup key.
-    ForcedCommand,
-    /// [`Call::TestTarget`] for a key that this script confines.
-    ProbeTarget {
-        ssh: Vec<String>,
-        dir: String,
-    },
-    /// The reply lists a [`Restorable`] for each backup.
-    FindBackups {
-        resource: String,
-        selection: Selection,
-    },
-    /// Restores the one selected container, and leaves it stopped until [`Call::FinishContainer`].
-    RestoreContainer {
-        resource: String,
-        selection: Selection,
-    },
-    /// Writes the configuration of a lost cluster into the store.
-    KeepConfiguration {
-        resource: String,
-        text: String,
-    },
-    /// The reply is a [`Conversion`], and whether an interrupted one has stopped the container.
-    InspectRoot {
-        resource: String,
-        name: String,
-    },
-    /// Makes the root file system of a stopped container a subvolume.
-    ConvertRoot {
-        resource: String,
-        name: String,
-        /// It was stopped only for this.
-        should_run: bool,
-    },
-    DeleteFormerRoot {
-        resource: String,
-        name: String,
-    },
-    ListContainers {
-        resource: String,
-    },
-    CheckLimits {
-        resource: String,
-        name: String,
-        limits: Limits,
-    },
-    SetLimits {
-        resource: String,
-        name: String,
-        limits: Limits,
-    },
-    /// Records that somebody has checked these items of the checklist.
-    Tick(BTreeMap<String, Tick>),
-    /// The reply lists the files of a mounted store that are not the project's own.
-    StoreContents {
-        resource: String,
-    },
-    /// The reply has the destination of each container that has begun to move out of a mounted store.
-    OutgoingMoves {
-        resource: String,
-    },
-    StoreHolders {
-        resource: String,
-    },
-    /// Has the agent stop managing a store without containers.
-    ReleaseStore {
-        resource: String,
-    },
-    /// Deletes this node's records of a store that is down.
-    DeleteRecords {
-        resource: String,
-    },
-    /// The reply is a [`MoveState`](crate::model::backup_program::MoveState).
-    InspectMove(Box<Move>, MoveStep),
-    Move(Box<Move>, MoveStep),
-    /// Starts the sender or the receiver of a transfer.
-    OpenTransfer(Box<Move>, MoveStep),
-    /// The reply is the sender's next output in base64, which is empty if there is none yet, and null after its end.
-    ReadTransfer,
-    /// Passes such output to the receiver.
-    WriteTransfer(String),
-    /// Waits for the receiver. The reply lists what the result lacks.
-    CloseTransfer,
-    /// Has the store's record show what its backup target holds now.
-    LookAtTarget {
-        resource: String,
-    },
-}
-
-impl Call {
-    /// How long the node may take to answer.
-    pub(crate) fn deadline(&self) -> Duration {
-        let minutes = |n: u64| Duration::from_secs(n * 60);
-        match self {
-            // The IDs are mapped and the store is flushed after the root file system is filled.
-            Call::BuildContainer(new) => new.deadline.saturating_add(minutes(30)),
-            Call::Command { timeout, .. } => timeout.saturating_add(minutes(2)),
-            // These have deadlines of their own, for each step, resource or program.
-            Call::Operate { .. }
-            | Call::Reload
-            | Call::ReloadAgent { .. }
-            | Call::Preflight
-            | Call::Validate { .. }
-            | Call::ReadExport(_)
-            | Call::InspectContainer(_)
-            | Call::Diagnostics
-            | Call::FindBackups { .. }
-            | Call::ListContainers { .. }
-            | Call::CheckLimits { .. }
-            | Call::InspectMove(..)
-            | Call::WriteTransfer(_)
-            | Call::EnableUnits(_)
-            | Call::DisableUnits(_)
-            | Call::TestFenceDevices
-            | Call::Examine { .. } => minutes(30),
-            Call::BackUp { .. }
-            | Call::RestoreContainer { .. }
-            | Call::ConvertRoot { .. }
-            | Call::Move(..)
-            | Call::CloseTransfer
-            | Call::DeleteFormerRoot { .. } => BACKUP_TIMEOUT.saturating_mul(2) + minutes(2),
-            _ => minutes(5),
-        }
-    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -479,7 +201,7 @@ pub(crate) enum Layout {
     Slot(u32),
 }
 
-/// The reply to [`Call::Zero`].
+/// The reply to [`call::Zero`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum ZeroProgress {

@@ -26,11 +26,10 @@ use std::net::ToSocketAddrs;
 use std::path::Path;
 
 use ha_failover::{Error, ErrorKind, Request, Result};
-use serde::Serialize;
 
 use crate::base::error::Context;
 use crate::base::system::run_script;
-use crate::protocol::{Call, Greeting, REVISION, Reply, SILENCE, VERSION};
+use crate::protocol::{Call, Greeting, REVISION, Reply, SILENCE, TypedCall, VERSION, call};
 use client_watch::ClientWatch;
 use container::convert::Root;
 use local::Local;
@@ -79,163 +78,173 @@ pub fn serve(
 
 fn handle(local: &mut Local, call: Call) -> Result<String> {
     match call {
-        Call::Facts { resource, removing } => encode(local.facts(&resource, removing.as_deref())),
-        Call::Drbd { resource } => encode(local.drbd(&resource)),
-        Call::Operate { resource, request } => encode(local.operate(&resource, &request).map(drop)),
-        Call::Command { arguments, timeout } => encode(local.command(&arguments, timeout)),
-        Call::ContainerHost => encode(container::host()),
-        Call::ReadExport(new) => encode(
+        Call::Facts(call) => answer(call, |it| local.facts(&it.resource, it.removing.as_deref())),
+        Call::Drbd(call) => answer(call, |it| local.drbd(&it.resource)),
+        Call::Operate(call) => answer(call, |it| {
+            local.operate(&it.resource, &it.request).map(drop)
+        }),
+        Call::Command(call) => answer(call, |it| local.command(&it.arguments, it.timeout)),
+        Call::ContainerHost(call) => answer(call, |_| container::host()),
+        Call::ReadExport(call) => answer(call, |call::ReadExport(new)| {
             local
                 .cluster()
-                .and_then(|cluster| container::export::read(&cluster, &new)),
-        ),
-        Call::InspectContainer(new) => encode(
+                .and_then(|cluster| container::export::read(&cluster, &new))
+        }),
+        Call::InspectContainer(call) => answer(call, |call::InspectContainer(new)| {
             local
                 .cluster()
-                .and_then(|cluster| container::inspect(&cluster, &new)),
-        ),
-        Call::BuildContainer(new) => encode(local.cluster().and_then(|cluster| {
-            SuspensionWatch::new(cluster.node(&new.resource)?)
-                .run(move || container::build(&cluster, &new))
-        })),
-        Call::FinishContainer { resource, name } => encode(
+                .and_then(|cluster| container::inspect(&cluster, &new))
+        }),
+        Call::BuildContainer(call) => answer(call, |call::BuildContainer(new)| {
+            local.cluster().and_then(|cluster| {
+                SuspensionWatch::new(cluster.node(&new.resource)?)
+                    .run(move || container::build(&cluster, &new))
+            })
+        }),
+        Call::FinishContainer(call) => answer(call, |it| {
             local
                 .cluster()
-                .and_then(|cluster| container::finish(&cluster, &resource, &name)),
-        ),
-        Call::Diagnostics => encode(diagnostics::collect(local)),
-        Call::Inventory => encode(Ok(services::inventory(local))),
-        Call::Resolves { name } => encode(Ok((name, 22).to_socket_addrs().is_ok())),
-        Call::CheckNewStore { address, mount } => {
-            encode(Ok(checks::new_store(local, address, &mount)))
-        }
-        Call::Preflight => encode(checks::preflight(local)),
-        Call::ReadConfig => encode(local.lock().and_then(|()| config::read(local))),
-        Call::Unlock => {
+                .and_then(|cluster| container::finish(&cluster, &it.resource, &it.name))
+        }),
+        Call::Diagnostics(call) => answer(call, |_| diagnostics::collect(local)),
+        Call::Inventory(call) => answer(call, |_| Ok(services::inventory(local))),
+        Call::Resolves(call) => answer(call, |it| Ok((it.name, 22).to_socket_addrs().is_ok())),
+        Call::CheckNewStore(call) => answer(call, |it| {
+            Ok(checks::new_store(local, it.address, &it.mount))
+        }),
+        Call::Preflight(call) => answer(call, |_| checks::preflight(local)),
+        Call::ReadConfig(call) => answer(call, |_| local.lock().and_then(|()| config::read(local))),
+        Call::Unlock(call) => answer(call, |_| {
             local.unlock();
-            encode(Ok(()))
-        }
-        Call::Validate {
-            old,
-            new,
-            check_disks,
-        } => encode(Ok(checks::validate(local, &old, &new, check_disks))),
-        Call::Install {
-            old,
-            new,
-            operation,
-        } => encode(config::install(local, old, &new, operation)),
-        Call::Reconnect { resource } => encode(services::reconnect(local, &resource)),
-        Call::Restore { old } => encode(config::restore(local, old)),
-        Call::Retire => encode(config::retire(local)),
-        Call::Reload => encode(services::reload(local)),
-        Call::ReloadAgent { resource } => encode(
+            Ok(())
+        }),
+        Call::Validate(call) => answer(call, |it| {
+            Ok(checks::validate(local, &it.old, &it.new, it.check_disks))
+        }),
+        Call::Install(call) => answer(call, |it| {
+            config::install(local, it.old, &it.new, it.operation)
+        }),
+        Call::Reconnect(call) => answer(call, |it| services::reconnect(local, &it.resource)),
+        Call::Restore(call) => answer(call, |it| config::restore(local, it.old)),
+        Call::Retire(call) => answer(call, |_| config::retire(local)),
+        Call::Reload(call) => answer(call, |_| services::reload(local)),
+        Call::ReloadAgent(call) => answer(call, |it| {
             local
-                .operate(&resource, &Request::Reload)
-                .and_then(|_| services::restart_stale_agent(local)),
-        ),
-        Call::Commit {
-            behind,
-            files,
-            generation,
-            versions,
-        } => encode(
-            named::record(local, versions)
-                .and_then(|()| config::commit(local, &behind, files, generation))
-                .map(|()| services::left_to_do(local)),
-        ),
-        Call::ReadAuxiliaryFiles => encode(auxiliary::read(local)),
-        Call::WriteAuxiliaryFiles(files) => encode(auxiliary::write(&files)),
-        Call::InspectDisk { path, slot } => encode(disks::inspect(local, &path, slot)),
-        Call::Format {
-            resource,
-            detach,
-            disks,
-        } => encode(disks::format(local, &resource, detach, &disks)),
-        Call::Zero { device, from } => encode(disks::zero(local, &device, from)),
-        Call::NodeSize { resource } => encode(disks::node_size(local, &resource)),
-        Call::SshIdentity => encode(ssh::identity()),
-        Call::Trust(peers) => encode(ssh::trust(local, &peers)),
-        Call::Enroll => encode(agent::enroll(local)),
-        Call::EnableUnits(units) => encode(services::enable(&units)),
-        Call::DisableUnits(units) => encode(services::disable(&units)),
-        Call::RestartUnit(unit) => encode(services::restart(&unit)),
-        Call::ReadNamedFiles(paths) => encode(named::read(local, paths)),
-        Call::WriteNamedFiles(files) => encode(named::write(local, &files)),
-        Call::TestFenceDevices => encode(trials::fence_devices(local)),
-        Call::TestNotification => encode(trials::notification(local)),
-        Call::TestTarget { ssh, dir } => encode(backups::test_target(&ssh, &dir)),
-        Call::ProbeTarget { ssh, dir } => encode(backups::probe_target(local, ssh, &dir)),
-        Call::RequireRunning(unit) => encode(services::require_running(&unit)),
-        Call::BackUp { resource } => encode(backups::back_up(local, &resource)),
-        Call::ForgetBackups { resource } => encode(backups::forget(local, &resource)),
-        Call::ForcedCommand => encode(backups::forced_command(local)),
-        Call::FindBackups {
-            resource,
-            selection,
-        } => encode(backups::find(local, &resource, selection)),
-        Call::RestoreContainer {
-            resource,
-            selection,
-        } => encode(backups::restore(local, &resource, selection)),
-        Call::KeepConfiguration { resource, text } => {
-            encode(backups::keep_configuration(local, &resource, &text))
+                .operate(&it.resource, &Request::Reload)
+                .and_then(|_| services::restart_stale_agent(local))
+        }),
+        Call::Commit(call) => answer(call, |it| {
+            named::record(local, it.versions)
+                .and_then(|()| config::commit(local, &it.behind, it.files, it.generation))
+                .map(|()| services::left_to_do(local))
+        }),
+        Call::ReadAuxiliaryFiles(call) => answer(call, |_| auxiliary::read(local)),
+        Call::WriteAuxiliaryFiles(call) => answer(call, |call::WriteAuxiliaryFiles(files)| {
+            auxiliary::write(&files)
+        }),
+        Call::InspectDisk(call) => answer(call, |it| disks::inspect(local, &it.path, it.slot)),
+        Call::Format(call) => answer(call, |it| {
+            disks::format(local, &it.resource, it.detach, &it.disks)
+        }),
+        Call::Zero(call) => answer(call, |it| disks::zero(local, &it.device, it.from)),
+        Call::NodeSize(call) => answer(call, |it| disks::node_size(local, &it.resource)),
+        Call::SshIdentity(call) => answer(call, |_| ssh::identity()),
+        Call::Trust(call) => answer(call, |call::Trust(peers)| ssh::trust(local, &peers)),
+        Call::Enroll(call) => answer(call, |_| agent::enroll(local)),
+        Call::EnableUnits(call) => {
+            answer(call, |call::EnableUnits(units)| services::enable(&units))
         }
-        Call::InspectRoot { resource, name } => {
-            encode(Root::of(local, &resource, &name).map(|it| (it.conversion(), it.should_run())))
+        Call::DisableUnits(call) => {
+            answer(call, |call::DisableUnits(units)| services::disable(&units))
         }
-        Call::ConvertRoot {
-            resource,
-            name,
-            should_run,
-        } => encode(Root::of(local, &resource, &name).and_then(|it| it.convert(should_run))),
-        Call::DeleteFormerRoot { resource, name } => {
-            encode(Root::of(local, &resource, &name).and_then(|it| it.delete_former()))
+        Call::RestartUnit(call) => answer(call, |call::RestartUnit(unit)| services::restart(&unit)),
+        Call::ReadNamedFiles(call) => answer(call, |call::ReadNamedFiles(paths)| {
+            named::read(local, paths)
+        }),
+        Call::WriteNamedFiles(call) => answer(call, |call::WriteNamedFiles(files)| {
+            named::write(local, &files)
+        }),
+        Call::TestFenceDevices(call) => answer(call, |_| trials::fence_devices(local)),
+        Call::TestNotification(call) => answer(call, |_| trials::notification(local)),
+        Call::TestTarget(call) => answer(call, |it| backups::test_target(&it.ssh, &it.dir)),
+        Call::ProbeTarget(call) => answer(call, |it| backups::probe_target(local, it.ssh, &it.dir)),
+        Call::RequireRunning(call) => answer(call, |call::RequireRunning(unit)| {
+            services::require_running(&unit)
+        }),
+        Call::BackUp(call) => answer(call, |it| backups::back_up(local, &it.resource)),
+        Call::ForgetBackups(call) => answer(call, |it| backups::forget(local, &it.resource)),
+        Call::ForcedCommand(call) => answer(call, |_| backups::forced_command(local)),
+        Call::FindBackups(call) => {
+            answer(call, |it| backups::find(local, &it.resource, it.selection))
         }
-        Call::ListContainers { resource } => encode(container::listing::list(local, &resource)),
-        Call::CheckLimits {
-            resource,
-            name,
-            limits,
-        } => encode(container::limits::check(local, &resource, &name, &limits)),
-        Call::SetLimits {
-            resource,
-            name,
-            limits,
-        } => encode(container::limits::set(local, &resource, &name, &limits)),
-        Call::Tick(ticks) => encode(examination::tick(local, ticks)),
-        Call::StoreContents { resource } => encode(store::contents(local, &resource)),
-        Call::OutgoingMoves { resource } => encode(store::outgoing_moves(local, &resource)),
-        Call::StoreHolders { resource } => encode(store::holders(local, &resource)),
-        Call::ReleaseStore { resource } => encode(agent::release(&resource)),
-        Call::DeleteRecords { resource } => encode(store::delete_records(local, &resource)),
-        Call::InspectMove(what, step) => encode(migration::inspect(local, what, step)),
-        Call::Move(what, step) => encode(migration::perform(local, what, step)),
-        Call::OpenTransfer(what, step) => encode(migration::open(local, what, step)),
-        Call::ReadTransfer => encode(local.transfer.read()),
-        Call::WriteTransfer(data) => encode(local.transfer.write(&data)),
-        Call::CloseTransfer => encode(local.transfer.close()),
-        Call::LookAtTarget { resource } => encode(Ok(Vec::from_iter(backups::look_at_target(
-            local, &resource,
-        )))),
-        Call::AddressFor(peer) => encode(etcd::address_for(peer)),
-        Call::Script(script) => encode(run_script(&script)),
-        Call::Etcd(login, request) => encode(etcd::ask(login, &request)),
-        Call::SetUpWatchdog => encode(agent::set_up_watchdog(local)),
-        Call::RemoveWatchdog => encode(agent::remove_watchdog()),
-        Call::AgentStatuses => encode(agent::statuses()),
-        Call::Disarm { mode, etcd_is_gone } => encode(agent::disarm(local, mode, etcd_is_gone)),
-        Call::Arm => encode(agent::arm(local)),
-        Call::Forget {
-            resource,
-            etcd_is_gone,
-        } => encode(agent::forget(local, &resource, etcd_is_gone)),
-        Call::Examine { doctor } => encode(examination::examine(local, doctor)),
+        Call::RestoreContainer(call) => answer(call, |it| {
+            backups::restore(local, &it.resource, it.selection)
+        }),
+        Call::KeepConfiguration(call) => answer(call, |it| {
+            backups::keep_configuration(local, &it.resource, &it.text)
+        }),
+        Call::InspectRoot(call) => answer(call, |it| {
+            Root::of(local, &it.resource, &it.name)
+                .map(|root| (root.conversion(), root.should_run()))
+        }),
+        Call::ConvertRoot(call) => answer(call, |it| {
+            Root::of(local, &it.resource, &it.name).and_then(|root| root.convert(it.should_run))
+        }),
+        Call::DeleteFormerRoot(call) => answer(call, |it| {
+            Root::of(local, &it.resource, &it.name).and_then(|root| root.delete_former())
+        }),
+        Call::ListContainers(call) => {
+            answer(call, |it| container::listing::list(local, &it.resource))
+        }
+        Call::CheckLimits(call) => answer(call, |it| {
+            container::limits::check(local, &it.resource, &it.name, &it.limits)
+        }),
+        Call::SetLimits(call) => answer(call, |it| {
+            container::limits::set(local, &it.resource, &it.name, &it.limits)
+        }),
+        Call::Tick(call) => answer(call, |call::Tick(ticks)| examination::tick(local, ticks)),
+        Call::StoreContents(call) => answer(call, |it| store::contents(local, &it.resource)),
+        Call::OutgoingMoves(call) => answer(call, |it| store::outgoing_moves(local, &it.resource)),
+        Call::StoreHolders(call) => answer(call, |it| store::holders(local, &it.resource)),
+        Call::ReleaseStore(call) => answer(call, |it| agent::release(&it.resource)),
+        Call::DeleteRecords(call) => answer(call, |it| store::delete_records(local, &it.resource)),
+        Call::InspectMove(call) => answer(call, |call::InspectMove(what, step)| {
+            migration::inspect(local, what, step)
+        }),
+        Call::Move(call) => answer(call, |call::Move(what, step)| {
+            migration::perform(local, what, step)
+        }),
+        Call::OpenTransfer(call) => answer(call, |call::OpenTransfer(what, step)| {
+            migration::open(local, what, step)
+        }),
+        Call::ReadTransfer(call) => answer(call, |_| local.transfer.read()),
+        Call::WriteTransfer(call) => answer(call, |call::WriteTransfer(data)| {
+            local.transfer.write(&data)
+        }),
+        Call::CloseTransfer(call) => answer(call, |_| local.transfer.close()),
+        Call::LookAtTarget(call) => answer(call, |it| {
+            Ok(Vec::from_iter(backups::look_at_target(local, &it.resource)))
+        }),
+        Call::AddressFor(call) => answer(call, |call::AddressFor(peer)| etcd::address_for(peer)),
+        Call::Script(call) => answer(call, |call::Script(script)| run_script(&script)),
+        Call::Etcd(call) => answer(call, |call::Etcd(login, request)| {
+            etcd::ask(login, &request)
+        }),
+        Call::SetUpWatchdog(call) => answer(call, |_| agent::set_up_watchdog(local)),
+        Call::RemoveWatchdog(call) => answer(call, |_| agent::remove_watchdog()),
+        Call::AgentStatuses(call) => answer(call, |_| agent::statuses()),
+        Call::Disarm(call) => answer(call, |it| agent::disarm(local, it.mode, it.etcd_is_gone)),
+        Call::Arm(call) => answer(call, |_| agent::arm(local)),
+        Call::Forget(call) => answer(call, |it| {
+            agent::forget(local, &it.resource, it.etcd_is_gone)
+        }),
+        Call::Examine(call) => answer(call, |it| examination::examine(local, it.doctor)),
     }
 }
 
-fn encode(result: Result<impl Serialize>) -> Result<String> {
-    let reply = result.map_or_else(
+/// Does the `work` of a call, and encodes its reply.
+fn answer<C: TypedCall>(call: C, work: impl FnOnce(C) -> Result<C::Reply>) -> Result<String> {
+    let reply = work(call).map_or_else(
         |e| Reply::Failed {
             message: e.chain(),
             remedy: e.hint().map(str::to_owned),

@@ -14,7 +14,7 @@ use crate::model::blueprint::{ContainerHost, Inspection};
 use crate::model::generation::Generation;
 use crate::planners::disk;
 use crate::planners::survey::{NodeSurvey, Survey};
-use crate::protocol::{Applied, Call, DiskInfo, Inventory, NodeConfig};
+use crate::protocol::{Applied, Call, DiskInfo, Inventory, NodeConfig, call};
 use crate::*;
 
 const SIZE: u64 = 1 << 30;
@@ -200,14 +200,14 @@ pub(crate) fn outline(plan: Result<Plan<'_>>) -> String {
     );
     for (node, call) in plan.calls() {
         match call {
-            Call::Install { new, .. } => {
+            Call::Install(call::Install { new, .. }) => {
                 words.extend(new.drbd.values().chain([&new.placement]).cloned())
             }
-            Call::Commit {
+            Call::Commit(call::Commit {
                 generation: Some(g),
                 behind,
                 ..
-            } => words.push(format!("{node}: generation {} {behind:?}", g.number)),
+            }) => words.push(format!("{node}: generation {} {behind:?}", g.number)),
             _ => {}
         }
     }
@@ -389,7 +389,7 @@ fn apply_uses_the_applied_files_as_baseline_even_if_a_node_has_edits() {
         .plan_from(&survey)
         .unwrap();
         let earlier = plan.calls().filter_map(|(_, call)| match call {
-            Call::Install { old, .. } => Some(old),
+            Call::Install(call::Install { old, .. }) => Some(old),
             _ => None,
         });
         assert!(earlier.eq([&in_effect; 2]), "row {row}");
@@ -452,7 +452,7 @@ fn apply_of_new_addresses_reconnects_drbd_and_keeps_the_node_ids() {
             )
             .unwrap();
         let installed = plan.calls().filter_map(|(_, call)| {
-            if let Call::Install { new, .. } = call {
+            if let Call::Install(call::Install { new, .. }) = call {
                 Some(id(new))
             } else {
                 None
@@ -609,12 +609,12 @@ fn create_rerun_with_other_options_is_accepted_only_before_the_file_system_exist
         let plan = create("sha265").plan_from(survey).unwrap();
         for (node, (_, call)) in plan
             .calls()
-            .filter(|(_, call)| matches!(call, Call::Commit { .. }))
+            .filter(|(_, call)| matches!(call, Call::Commit(_)))
             .enumerate()
         {
-            let Call::Commit {
+            let Call::Commit(call::Commit {
                 files: Some(files), ..
-            } = call
+            }) = call
             else {
                 unreachable!()
             };

@@ -10,7 +10,7 @@ use crate::ensemble::{
     Ensemble, Member, UNIT, erase_script, forget_replaced_script, start_beside_script, start_script,
 };
 use crate::progress::reporter::Reporter;
-use crate::protocol::{Call, EtcdMember, EtcdRequest};
+use crate::protocol::{EtcdMember, EtcdRequest, call};
 use crate::session::host::Host;
 use crate::session::hosts::Hosts;
 
@@ -23,7 +23,7 @@ fn ask(
     members: &[Member],
     request: EtcdRequest,
 ) -> Result<Vec<EtcdMember>> {
-    host.call(&Call::Etcd(ensemble.login(members), request))
+    host.call(call::Etcd(ensemble.login(members), request))
 }
 
 pub(super) fn await_members(

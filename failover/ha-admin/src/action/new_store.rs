@@ -10,7 +10,7 @@ use ha_failover::{Request, Result, human};
 use crate::base::error::usage;
 use crate::base::parallel::side_by_side;
 use crate::progress::reporter::Reporter;
-use crate::protocol::{Call, ZeroProgress};
+use crate::protocol::{ZeroProgress, call};
 use crate::session::host::Host;
 use crate::session::hosts::Hosts;
 
@@ -37,11 +37,11 @@ impl Zero {
             }
             reporter.unless_cancelled()?;
             let replies = side_by_side(std::mem::take(&mut open), |(node, device, from)| {
-                let call = Call::Zero {
+                let call = call::Zero {
                     device: device.clone(),
                     from,
                 };
-                Ok((node, device, hosts.get(node)?.call(&call)?))
+                Ok((node, device, hosts.get(node)?.call(call)?))
             });
             for (node, device, progress) in replies.into_iter().collect::<Result<Vec<_>>>()? {
                 let obstacle = match progress {
@@ -110,7 +110,7 @@ impl Initialize {
     fn require_node_size(&self, hosts: &Hosts, wanted: u32) -> Result<()> {
         for node in &self.nodes {
             let resource = self.resource.clone();
-            let found: Option<u64> = hosts.get(node)?.call(&Call::NodeSize { resource })?;
+            let found = hosts.get(node)?.call(call::NodeSize { resource })?;
             if let Some(found) = found.filter(|found| *found != u64::from(wanted)) {
                 return Err(usage(format!(
                     "{} already exists with Btrfs nodes of {}, which cannot be changed",

@@ -10,7 +10,7 @@ use ha_failover::{Request, Result, human};
 
 use crate::base::error::failed;
 use crate::progress::reporter::Reporter;
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::host::Host;
 
 /// How long a resync may make no progress before the wait fails.
@@ -58,7 +58,7 @@ pub(super) fn until_protected(
                     || (status.state == AgentState::Active && has_watchdog)))
     };
     let statuses = persist(TAKING_CONTROL, reporter, || {
-        let mut statuses: Vec<ResourceStatus> = host.call(&Call::AgentStatuses)?;
+        let mut statuses = host.call(call::AgentStatuses)?;
         statuses.retain(|status| resources.contains(&status.resource));
         for name in resources {
             let status = statuses.iter().find(|status| status.resource == *name);
@@ -93,7 +93,7 @@ pub(super) fn until_protected(
 /// Names the peers whose heartbeats are blocked. The agent knows that within seconds, unless no peer is connected.
 pub(super) fn for_heartbeats(host: &Host, reporter: &mut Reporter<'_>) {
     let known = persist(Duration::from_secs(15), reporter, || {
-        let statuses: Vec<ResourceStatus> = host.call(&Call::AgentStatuses)?;
+        let statuses = host.call(call::AgentStatuses)?;
         let known = BTreeSet::from_iter(statuses.into_iter().flat_map(|it| it.heartbeats));
         (!known.is_empty())
             .then_some(known)

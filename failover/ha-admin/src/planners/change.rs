@@ -16,7 +16,7 @@ use crate::model::named::Contents;
 use crate::plan::Plan;
 use crate::planners::survey::{NodeSurvey, Survey};
 use crate::protocol::APPLY;
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::hosts::Hosts;
 
 /// Plans an edit of each node's files: validation, installation, reload and rollback.
@@ -220,7 +220,7 @@ impl<'s> Change<'s> {
                 &node.name,
                 "reload",
                 "reload the previous configuration",
-                Action::Call(Call::Reload),
+                Action::call(call::Reload),
             );
         }
         self.add_file_steps(plan);
@@ -228,15 +228,15 @@ impl<'s> Change<'s> {
             for (file, lines) in diff::between(old, new, &survey.placement_path) {
                 plan.difference(&node.name, file, lines);
             }
-            let restore = Call::Restore { old: old.clone() };
+            let restore = call::Restore { old: old.clone() };
             plan.undo(
                 &node.name,
                 "restore-config",
                 "restore the previous files",
-                Action::Call(restore),
+                Action::call(restore),
             );
             let operation = Some(plan.summary().operation.clone());
-            let install = Call::Install {
+            let install = call::Install {
                 old: old.clone(),
                 new: new.clone(),
                 operation,
@@ -245,7 +245,7 @@ impl<'s> Change<'s> {
                 &node.name,
                 "install-config",
                 "write the configuration",
-                Action::Call(install),
+                Action::call(install),
             );
         }
         more(plan, Stage::Installed);
@@ -254,7 +254,7 @@ impl<'s> Change<'s> {
                 &node.name,
                 "reload",
                 "reload DRBD's settings, the placement and the agent",
-                Action::Call(Call::Reload),
+                Action::call(call::Reload),
             );
         }
         rewirings
@@ -266,7 +266,7 @@ impl<'s> Change<'s> {
         for NodeChange { node, new, .. } in self.nodes {
             let mut versions = versions.clone();
             versions.retain(|path, version| node.named.common.get(path) != Some(version));
-            let commit = Call::Commit {
+            let commit = call::Commit {
                 behind: behind.clone(),
                 files: Some(new),
                 generation: Some(generation.clone()),
@@ -276,7 +276,7 @@ impl<'s> Change<'s> {
                 &node.name,
                 "commit-config",
                 "record the configuration as applied",
-                Action::Call(commit),
+                Action::call(commit),
             );
         }
     }
@@ -339,7 +339,7 @@ impl<'s> Change<'s> {
             let check_disks = activation == Activation::Full;
             plan.check(
                 &node.name,
-                Call::Validate {
+                call::Validate {
                     old: old.clone(),
                     new: new.clone(),
                     check_disks,

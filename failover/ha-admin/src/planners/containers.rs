@@ -5,7 +5,7 @@ use ha_failover::{Code, Facts, Finding, Result};
 
 use crate::plan::Plan;
 use crate::planners::survey::{NodeSurvey, Survey};
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::host::Host;
 
 /// Finds the node on which the store is mounted and writable, or refuses the plan.
@@ -63,7 +63,7 @@ pub(crate) fn refuse_running_users(
     (resource, name): (&str, &str),
     stopped: &[String],
 ) -> Result<()> {
-    let facts: Facts = active.call(&Call::Facts {
+    let facts = active.call(call::Facts {
         resource: resource.to_owned(),
         removing: Some(name.to_owned()),
     })?;

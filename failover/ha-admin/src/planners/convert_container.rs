@@ -6,7 +6,7 @@ use crate::action::Action;
 use crate::plan::Plan;
 use crate::planners::containers::{active_store, placed_container, refuse_running_users};
 use crate::planners::survey::Survey;
-use crate::protocol::{Call, Conversion};
+use crate::protocol::{Conversion, call};
 use crate::session::hosts::Hosts;
 
 const OPERATION: &str = "convert-container";
@@ -59,7 +59,7 @@ impl ConvertContainer {
             let (resource, name) = names();
             hosts
                 .get(node)?
-                .call(&Call::InspectRoot { resource, name })?
+                .call(call::InspectRoot { resource, name })?
         };
         let should_run = !container.kept_stopped || was_interrupted;
         let start = || Action::operate(resource, Request::start_container(name));
@@ -88,7 +88,7 @@ impl ConvertContainer {
                 node,
                 "convert-root",
                 text,
-                Call::ConvertRoot {
+                call::ConvertRoot {
                     resource,
                     name,
                     should_run,
@@ -117,7 +117,7 @@ impl ConvertContainer {
                 node,
                 "delete-former-root",
                 "delete the former root file system",
-                Call::DeleteFormerRoot { resource, name },
+                call::DeleteFormerRoot { resource, name },
             );
         }
         plan.bound(hosts)

@@ -19,7 +19,7 @@ use crate::planners::change::{Activation, Change};
 use crate::planners::disk::{self, Disks};
 use crate::planners::enable::{backups, quorum};
 use crate::planners::survey::{NodeSurvey, Survey};
-use crate::protocol::{Call, DiskInfo, Layout};
+use crate::protocol::{DiskInfo, Layout, call};
 use crate::session::hosts::Hosts;
 use generate::Choices;
 pub use options::{Create, DrbdOption, NewNode};
@@ -49,7 +49,7 @@ impl Create {
         }
         survey.read_named(hosts, [])?;
         for (peer, host) in survey.nodes.iter_mut().zip(hosts.iter()).skip(1) {
-            peer.resolves_local = host.call(&Call::Resolves {
+            peer.resolves_local = host.call(call::Resolves {
                 name: hosts.local().name().to_owned(),
             })?;
         }
@@ -125,7 +125,7 @@ impl Create {
                 let address = SocketAddr::new(node.address, choices.port);
                 plan.check(
                     &node.name,
-                    Call::CheckNewStore {
+                    call::CheckNewStore {
                         address,
                         mount: self.mount.clone(),
                     },

@@ -21,7 +21,7 @@ use crate::plan::Plan;
 use crate::planners::change::{Activation, Change};
 use crate::planners::containers::active_store;
 use crate::planners::survey::Survey;
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::hosts::Hosts;
 
 const OPERATION: &str = "create-container";
@@ -38,7 +38,7 @@ impl CreateContainer {
         self.validate()?;
         let mut survey = Survey::take(hosts)?;
         for (node, host) in survey.nodes.iter_mut().zip(hosts.iter()) {
-            node.offers = host.call(&Call::ContainerHost)?;
+            node.offers = host.call(call::ContainerHost)?;
         }
         let mut plan = Plan::new(OPERATION, Some(&self.resource));
         survey
@@ -52,11 +52,11 @@ impl CreateContainer {
         };
         let (host, mut new) = (hosts.get(&active.name)?, self.clone());
         let mut findings = Vec::new();
-        if let Some(export) = host.call::<Option<Export>>(&Call::ReadExport(new.clone().into()))? {
+        if let Some(export) = host.call(call::ReadExport(new.clone().into()))? {
             findings = new.take_over(export, &survey)?;
         }
         let new = new.completed(&survey)?;
-        let mut inspection: Inspection = host.call(&Call::InspectContainer(new.clone().into()))?;
+        let mut inspection = host.call(call::InspectContainer(new.clone().into()))?;
         inspection.findings.extend(findings);
         new.plan_from(&survey, &inspection)?.bound(hosts)
     }
@@ -187,7 +187,7 @@ impl CreateContainer {
                 &active.name,
                 "build-container",
                 text,
-                Action::Call(Call::BuildContainer(self.clone().into())),
+                Action::Build(call::BuildContainer(self.clone().into())),
             );
             plan.checkpoint();
         }
@@ -204,7 +204,7 @@ impl CreateContainer {
         change.local().placement()?;
         change.add_to(&mut plan, Activation::Reload);
         if inspection.unfinished {
-            let finish = Call::FinishContainer {
+            let finish = call::FinishContainer {
                 resource: self.resource.clone(),
                 name: name.clone(),
             };

@@ -7,7 +7,7 @@ use ha_failover::{Attestation, Code, Finding, human};
 use crate::action::Action;
 use crate::plan::Plan;
 use crate::planners::survey::NodeSurvey;
-use crate::protocol::{Call, DiskInfo, Format, Layout};
+use crate::protocol::{DiskInfo, Format, Layout, call};
 
 const ACTIVITY_LOG: u64 = 32 << 10;
 
@@ -180,7 +180,7 @@ impl<'a> Disks<'a> {
             .chain(disks.iter().map(describe))
             .collect();
         if !disks.is_empty() {
-            let format = Call::Format {
+            let format = call::Format {
                 resource: resource.to_owned(),
                 detach,
                 disks,
@@ -189,7 +189,7 @@ impl<'a> Disks<'a> {
                 &self.node.name,
                 "format-disk",
                 parts.join(", "),
-                Action::Call(format),
+                Action::call(format),
             );
         }
     }

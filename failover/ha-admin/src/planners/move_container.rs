@@ -9,7 +9,7 @@ use ha_failover::placement::is_plain_name;
 use ha_failover::{Attestation, Code, Facts, Finding, Request, Resource, Result};
 use toml_edit::{Table, value};
 
-use crate::action::Action;
+use crate::action::{Action, Deferred};
 use crate::base::error::usage;
 use crate::model::backup_program::{Move, MoveState, MoveStep, Store};
 use crate::model::blueprint::ContainerHost;
@@ -20,7 +20,7 @@ use crate::plan::Plan;
 use crate::planners::change::{Activation, Change};
 use crate::planners::containers::{active_store, placed_container};
 use crate::planners::survey::Survey;
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::hosts::Hosts;
 
 const OPERATION: &str = "move-container";
@@ -88,25 +88,25 @@ impl MoveContainer {
             to: store(to),
         };
         let inspect = |node: &str, step| {
-            let call = Call::InspectMove(what.clone().into(), step);
-            hosts.get(node)?.call::<MoveState>(&call)
+            let call = call::InspectMove(what.clone().into(), step);
+            hosts.get(node)?.call(call)
         };
-        let with_users = Call::Facts {
+        let with_users = call::Facts {
             resource: from.name.clone(),
             removing: Some(name.clone()),
         };
         let source = inspect(&sender.name, MoveStep::InspectSource)?;
         let needed = MoveStep::InspectDestination(source.host_paths.clone());
-        let listing = Call::ListContainers {
+        let listing = call::ListContainers {
             resource: from.name.clone(),
         };
-        let listed: Vec<ListedContainer> = hosts.get(&sender.name)?.call(&listing)?;
+        let listed = hosts.get(&sender.name)?.call(listing)?;
         let planner = Planner {
             listed: listed.into_iter().find(|it| it.name == *name),
             source,
             destination: inspect(&receiver.name, needed)?,
-            offers: hosts.get(&receiver.name)?.call(&Call::ContainerHost)?,
-            facts: hosts.get(&sender.name)?.call(&with_users)?,
+            offers: hosts.get(&receiver.name)?.call(call::ContainerHost)?,
+            facts: hosts.get(&sender.name)?.call(with_users)?,
             facts_there,
             survey: &survey,
             resources: (from, to),
@@ -347,8 +347,8 @@ impl Planner<'_> {
         }
     }
 
-    fn call(&self, step: MoveStep) -> Call {
-        Call::Move(self.what.clone().into(), step)
+    fn call(&self, step: MoveStep) -> call::Move {
+        call::Move(self.what.clone().into(), step)
     }
 
     fn transfer(&self, plan: &mut Plan<'_>, step: &str, text: String, scope: Scope) {
@@ -385,7 +385,7 @@ impl Planner<'_> {
                 MoveStep::CleanSource,
             ),
         ] {
-            plan.undo(node, "clean-up", text, Action::Call(self.call(step)));
+            plan.undo(node, "clean-up", text, Action::call(self.call(step)));
         }
         let container = self.facts.containers.get(name);
         let was_stopped = container.is_some_and(|it| it.kept_stopped);
@@ -442,7 +442,7 @@ impl Planner<'_> {
         change.local().placement()?;
         change.add_to(plan, Activation::Reload);
         if should_run {
-            let start = Call::Operate {
+            let start = call::Operate {
                 resource: to.clone(),
                 request: Request::start_container(name).into(),
             };
@@ -450,7 +450,12 @@ impl Planner<'_> {
             // stays stopped, because the agents would switch the whole store over for it.
             let left = format!("the start of {name}; run `failover start-container {to} {name}`");
             let text = format!("start container {name}");
-            plan.act(receiver, "start-container", text, Action::Try(start, left));
+            plan.act(
+                receiver,
+                "start-container",
+                text,
+                Action::Try(Deferred::new(start), left),
+            );
             let started = self.call(MoveStep::MarkStarted);
             plan.call(sender, "mark-started", "record the start", started);
         }
@@ -497,7 +502,7 @@ impl Planner<'_> {
                 nodes.filter(|it| self.resources.0.has_data(&it.name) && it.inventory.has_backup)
             {
                 let left = "its earlier backups".to_owned();
-                let action = Action::Try(self.call(MoveStep::MoveBackups), left);
+                let action = Action::Try(Deferred::new(self.call(MoveStep::MoveBackups)), left);
                 plan.act(&node.name, "move-backups", &text, action);
             }
         }
@@ -509,7 +514,7 @@ impl Planner<'_> {
                 self.nodes.1,
                 "read-target",
                 text,
-                Call::LookAtTarget { resource },
+                call::LookAtTarget { resource },
             );
         }
     }

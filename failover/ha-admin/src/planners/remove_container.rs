@@ -8,7 +8,7 @@ use crate::plan::Plan;
 use crate::planners::change::{Activation, Change};
 use crate::planners::containers::active_store;
 use crate::planners::survey::Survey;
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::hosts::Hosts;
 
 const OPERATION: &str = "remove-container";
@@ -51,13 +51,13 @@ impl RemoveContainer {
             .iter_mut()
             .find(|node| node.is_active(&self.resource));
         if let Some(active) = active.filter(|_| !self.keep_data) {
-            let with_users = Call::Facts {
+            let with_users = call::Facts {
                 resource: self.resource.clone(),
                 removing: Some(self.name.clone()),
             };
             active.facts.insert(
                 self.resource.clone(),
-                hosts.get(&active.name)?.call(&with_users)?,
+                hosts.get(&active.name)?.call(with_users)?,
             );
         }
         self.plan_from(&survey)?.bound(hosts)

@@ -1,7 +1,5 @@
 //! Removes an empty store from the cluster.
 
-use std::collections::BTreeMap;
-
 use ha_failover::placement::EngineKind;
 use ha_failover::{Code, Facts, Finding, Request, Resource, Result};
 use toml_edit::Item;
@@ -14,7 +12,7 @@ use crate::model::units::backup_timers;
 use crate::plan::Plan;
 use crate::planners::change::{Activation, Change, Stage};
 use crate::planners::survey::Survey;
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::hosts::Hosts;
 
 const OPERATION: &str = "remove-store";
@@ -110,9 +108,9 @@ fn require_removable(
             continue;
         };
         let resource = source.clone();
-        let moves: BTreeMap<String, String> = hosts
+        let moves = hosts
             .get(&active.name)?
-            .call(&Call::OutgoingMoves { resource })?;
+            .call(call::OutgoingMoves { resource })?;
         for (container, to) in moves.iter().filter(|(_, to)| *to == name || source == name) {
             refuse(
                 Code::OperationOpen,
@@ -142,7 +140,7 @@ fn require_removable(
             );
             return Ok(());
         }
-        let files: Vec<String> = hosts.get(&active.name)?.call(&Call::StoreContents {
+        let files = hosts.get(&active.name)?.call(call::StoreContents {
             resource: name.clone(),
         })?;
         if !files.is_empty() {
@@ -154,9 +152,9 @@ fn require_removable(
             );
         }
         let resource = name.clone();
-        let holders: Vec<String> = hosts
+        let holders = hosts
             .get(&active.name)?
-            .call(&Call::StoreHolders { resource })?;
+            .call(call::StoreHolders { resource })?;
         if !holders.is_empty() {
             let problem = format!("it is in use on {}: {}", active.name, holders.join("; "));
             refuse(Code::MountHeld, problem, "end that use first");
@@ -194,11 +192,11 @@ fn take_down(plan: &mut Plan<'_>, survey: &Survey, resource: &Resource) {
             &node.name,
             "release-store",
             text,
-            Call::ReleaseStore { resource },
+            call::ReleaseStore { resource },
         );
     }
     for node in managed().filter(|_| resource.engine() == Some(EngineKind::Etcd)) {
-        let forget = Call::Forget {
+        let forget = call::Forget {
             resource: name.clone(),
             etcd_is_gone: false,
         };
@@ -250,7 +248,7 @@ fn unregister(plan: &mut Plan<'_>, survey: &Survey, resource: &Resource) -> Resu
                 &node.name,
                 "delete-records",
                 text,
-                Call::DeleteRecords { resource },
+                call::DeleteRecords { resource },
             );
         }
     });

@@ -15,7 +15,7 @@ use crate::planners::disk::Disks;
 use crate::planners::enable::etcd::{EtcdSurvey, is_managed};
 use crate::planners::replace_disk::{Replica, devices, survivor};
 use crate::planners::survey::{NodeSurvey, Survey};
-use crate::protocol::{Call, REPLACE_NODE};
+use crate::protocol::{REPLACE_NODE, call};
 use crate::session::hosts::Hosts;
 
 /// Rebuilds a node from the survivor, and locks the old machine out.
@@ -192,7 +192,7 @@ impl ReplaceNode {
                 node,
                 "set-up-watchdog",
                 "set up a watchdog",
-                Call::SetUpWatchdog,
+                call::SetUpWatchdog,
             );
         }
         if resources
@@ -203,7 +203,7 @@ impl ReplaceNode {
                 node,
                 "enroll",
                 "bind the node's name in etcd to this machine",
-                Action::Call(Call::Enroll),
+                Action::call(call::Enroll),
             );
         }
         for (resource, active) in &sources {

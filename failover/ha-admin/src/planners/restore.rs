@@ -7,7 +7,7 @@ use ha_failover::placement::{Fence, is_plain_name};
 use ha_failover::{Code, Facts, Finding, Request, Resource, Result};
 use toml_edit::{Item, Table, Value, value};
 
-use crate::action::Action;
+use crate::action::{Action, Deferred};
 use crate::base::error::{failed, refusal, usage};
 use crate::model::backup_program::{Backup, Place, Record, Selection};
 use crate::model::container_tables::{container_tables, is_named};
@@ -19,7 +19,7 @@ use crate::planners::change::{Activation, Change};
 use crate::planners::containers::{active_store, refuse_running_users};
 use crate::planners::enable::BackupTarget;
 use crate::planners::survey::{NodeSurvey, Survey};
-use crate::protocol::{Call, Restorable};
+use crate::protocol::{Restorable, call};
 use crate::session::hosts::Hosts;
 
 const OPERATION: &str = "restore";
@@ -88,7 +88,7 @@ impl Restore {
         }
         let containers = BTreeSet::from_iter(self.containers.iter().cloned());
         let selection = self.select(containers.into_iter().collect(), self.snapshot.clone());
-        match hosts.get(&active.name)?.call(&Call::FindBackups {
+        match hosts.get(&active.name)?.call(call::FindBackups {
             resource,
             selection,
         }) {
@@ -200,11 +200,11 @@ impl Restore {
         {
             let was_stopped = |it: &Backup| it.record.as_ref().is_some_and(|it| it.is_stopped);
             if backup_of(name).is_some_and(|it| !is_all || !was_stopped(it)) {
-                let start = Call::Operate {
+                let start = call::Operate {
                     resource: resource.clone(),
                     request: Request::start_container(name).into(),
                 };
-                let start = Action::Try(start, format!("the start of {name}"));
+                let start = Action::Try(Deferred::new(start), format!("the start of {name}"));
                 plan.act(
                     node,
                     "start-container",
@@ -219,7 +219,7 @@ impl Restore {
             ..
         } in found.iter().map(|it| &it.backup)
         {
-            let finish = Call::FinishContainer {
+            let finish = call::FinishContainer {
                 resource: resource.clone(),
                 name: name.clone(),
             };
@@ -297,7 +297,7 @@ impl Restore {
             } else {
                 ""
             };
-            let call = Call::RestoreContainer {
+            let call = call::RestoreContainer {
                 resource: resource.clone(),
                 selection: self.select(vec![name.clone()], Some(snapshot.clone())),
             };
@@ -356,7 +356,7 @@ impl Restore {
         let text = format!(
             "# The backup does not have these secrets: {secrets}\n\n{configuration}\n# Backups\n{retention}"
         );
-        let keep = Call::KeepConfiguration {
+        let keep = call::KeepConfiguration {
             resource: resource.name.clone(),
             text,
         };

@@ -10,7 +10,7 @@ use crate::plan::Plan;
 use crate::planners::change::{Activation, Change};
 use crate::planners::containers::{active_store, placed_container};
 use crate::planners::survey::{NodeSurvey, Survey};
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::hosts::Hosts;
 
 const OPERATION: &str = "set-container";
@@ -102,7 +102,7 @@ impl Plan<'_> {
             let (resource, name) = (resource.clone(), name.clone());
             self.check(
                 &node.name,
-                Call::CheckLimits {
+                call::CheckLimits {
                     resource,
                     name,
                     limits,
@@ -127,7 +127,7 @@ impl Plan<'_> {
             &active.name,
             "set-limits",
             text,
-            Call::SetLimits {
+            call::SetLimits {
                 resource,
                 name,
                 limits,

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use ha_failover::{Code, Finding};
 
-use crate::action::Action;
+use crate::action::{Action, Notes, ReadableAs};
 use crate::plan::Plan;
 use crate::planners::survey::{NodeSurvey, Survey};
-use crate::protocol::Call;
+use crate::protocol::{TypedCall, call};
 
 impl Plan<'_> {
     pub(crate) fn require_all_nodes(&mut self, survey: &Survey) {
@@ -57,7 +57,7 @@ impl Plan<'_> {
             node,
             "reload-agent",
             text,
-            Action::Call(Call::ReloadAgent {
+            Action::call(call::ReloadAgent {
                 resource: resource.to_owned(),
             }),
         );
@@ -77,7 +77,7 @@ impl Plan<'_> {
                 &node.name,
                 "enable-units",
                 text,
-                Action::Call(Call::EnableUnits(units)),
+                Action::call(call::EnableUnits(units)),
             );
         }
     }
@@ -94,12 +94,18 @@ impl Plan<'_> {
                 "stop and disable {}",
                 Vec::from_iter(units.clone()).join(", ")
             );
-            self.call(&node.name, "disable-units", text, Call::DisableUnits(units));
+            self.call(&node.name, "disable-units", text, call::DisableUnits(units));
         }
     }
 
-    pub(crate) fn call(&mut self, node: &str, name: &str, text: impl Into<String>, call: Call) {
-        self.act(node, name, text, Action::Call(call));
+    pub(crate) fn call(
+        &mut self,
+        node: &str,
+        name: &str,
+        text: impl Into<String>,
+        call: impl TypedCall<Reply: ReadableAs<Notes>>,
+    ) {
+        self.act(node, name, text, Action::call(call));
     }
 
     pub(crate) fn wait_sync(&mut self, resource: &str, source: &str, target: &str) {
@@ -120,7 +126,7 @@ impl Plan<'_> {
             node,
             "preflight",
             "run the preflight checks",
-            Action::Call(Call::Preflight),
+            Action::call(call::Preflight),
         );
     }
 }

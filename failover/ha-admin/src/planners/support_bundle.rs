@@ -13,7 +13,7 @@ use node_ops::program::{self, Ended};
 
 use crate::base::error::{Context, failed, usage};
 use crate::plan::Plan;
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::hosts::Admin;
 
 const ROOT: &str = "support-bundle";
@@ -79,7 +79,7 @@ impl SupportBundle {
                 move |reporter| {
                     let contents = admin
                         .log_in(&node)
-                        .and_then(|host| host.call::<Contents>(&Call::Diagnostics));
+                        .and_then(|host| host.call(call::Diagnostics));
                     collected.borrow_mut().insert(
                         node,
                         contents.inspect_err(|e| reporter.note(format!("left out: {}", e.chain()))),

@@ -10,7 +10,7 @@ use crate::base::error::{refusal, usage};
 use crate::base::random;
 use crate::model::blueprint::ContainerHost;
 use crate::model::named::NamedFiles;
-use crate::protocol::{Call, DiskInfo, Inventory, NodeConfig};
+use crate::protocol::{DiskInfo, Inventory, NodeConfig, call};
 use crate::session::host::Host;
 use crate::session::hosts::Hosts;
 
@@ -75,7 +75,7 @@ impl NodeSurvey {
             destination: host.destination().map(str::to_owned),
             login_error: host.login_error.clone(),
             config,
-            inventory: host.call(&Call::Inventory)?,
+            inventory: host.call(call::Inventory)?,
             facts,
             disks: BTreeMap::new(),
             offers: ContainerHost::default(),
@@ -108,7 +108,7 @@ impl Survey {
         let by_name: BTreeMap<_, _> = hosts.iter().map(|host| (host.name(), host)).collect();
         let mut configs = BTreeMap::new();
         for (name, host) in by_name {
-            configs.insert(name, host.call::<NodeConfig>(&Call::ReadConfig)?);
+            configs.insert(name, host.call(call::ReadConfig)?);
         }
         let survey = |host: &Host| Some(NodeSurvey::take(host, configs.remove(host.name())?));
         let nodes: Vec<_> = hosts.iter().filter_map(survey).collect::<Result<_>>()?;
@@ -149,7 +149,7 @@ impl Survey {
         let Some(surveyed) = self.nodes.iter_mut().find(|n| n.name == node) else {
             return Ok(());
         };
-        let info = match hosts.get(node)?.call(&Call::InspectDisk {
+        let info = match hosts.get(node)?.call(call::InspectDisk {
             path: path.to_owned(),
             slot,
         }) {
@@ -171,7 +171,7 @@ impl Survey {
         for _ in 0..2 {
             for (node, host) in self.nodes.iter_mut().zip(hosts.iter()) {
                 if node.named.contents.is_empty() || !node.named.contents.keys().eq(&paths) {
-                    node.named = host.call(&Call::ReadNamedFiles(paths.clone()))?;
+                    node.named = host.call(call::ReadNamedFiles(paths.clone()))?;
                     paths.extend(node.named.contents.keys().cloned());
                 }
             }

@@ -9,9 +9,9 @@ use serde::Serialize;
 
 use crate::base::error::usage;
 use crate::ensemble::Machine;
-use crate::model::examination::{Examination, Tick};
+use crate::model::examination::Tick;
 use crate::planners::enable::etcd::is_managed;
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::hosts::Hosts;
 use items::WitnessState;
 pub use items::{ChecklistItem, ItemState};
@@ -42,7 +42,7 @@ impl Checklist {
         let mut nodes = Vec::new();
         for host in hosts.iter() {
             let (name, is_local) = (host.name().to_owned(), host.destination().is_none());
-            match host.call::<Examination>(&Call::Examine { doctor: is_local }) {
+            match host.call(call::Examine { doctor: is_local }) {
                 Ok(examination) => nodes.push((name, examination)),
                 Err(e) if is_local => return Err(e),
                 Err(e) => silent.push((name, e.chain())),
@@ -61,7 +61,8 @@ impl Checklist {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Usage`] without a name, or for an item that the program checks itself; and if a node cannot record it.
+    /// [`ErrorKind::Usage`](ha_failover::ErrorKind::Usage) without a name, or for an item that the program checks itself;
+    /// and if a node cannot record it.
     pub fn tick(hosts: &Hosts, items: &[String], by: &str) -> Result<()> {
         if let Some(item) = items
             .iter()
@@ -82,8 +83,8 @@ impl Checklist {
             by: by.trim().to_owned(),
             at: ha_failover::node::wall_clock(),
         };
-        let call = Call::Tick(items.iter().map(|it| (it.clone(), tick.clone())).collect());
-        hosts.iter().try_for_each(|host| host.call(&call))
+        let call = call::Tick(items.iter().map(|it| (it.clone(), tick.clone())).collect());
+        hosts.iter().try_for_each(|host| host.call(call.clone()))
     }
 
     fn count(&self, state: ItemState) -> usize {

@@ -8,7 +8,7 @@ use ha_failover::{ExitStatus, Placement, Result, human};
 use serde::Serialize;
 
 use crate::model::listed_container::ListedContainer;
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::hosts::Admin;
 
 /// The containers of a cluster.
@@ -46,7 +46,7 @@ impl ContainerList {
                     .map_err(|e| e.chain())
                     .and_then(|active| match active {
                         Some(host) => host
-                            .call(&Call::ListContainers {
+                            .call(call::ListContainers {
                                 resource: name.clone(),
                             })
                             .map(Some)

@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 use bounded_read::Limit;
 use ha_failover::facts::Drbd;
 use ha_failover::{Error, ErrorKind, Facts, Request, Result};
-use serde::de::DeserializeOwned;
 
 use crate::base::error::{Context, failed};
-use crate::protocol::{Call, CommandOutput, Greeting, HEARTBEAT, REVISION, Reply, VERSION};
+use crate::protocol::{
+    CommandOutput, Greeting, HEARTBEAT, REVISION, Reply, TypedCall, VERSION, call,
+};
 
 /// Leaves time to type a password.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -257,7 +258,7 @@ impl Host {
     ///
     /// [`ErrorKind::Peer`] if the session has ended; [`ErrorKind::NotDone`] for an error on the node.
     pub fn facts(&self, resource: &str) -> Result<Facts> {
-        self.call(&Call::Facts {
+        self.call(call::Facts {
             resource: resource.to_owned(),
             removing: None,
         })
@@ -269,7 +270,7 @@ impl Host {
     ///
     /// As [`Host::facts`].
     pub fn drbd(&self, resource: &str) -> Result<Option<Drbd>> {
-        self.call(&Call::Drbd {
+        self.call(call::Drbd {
             resource: resource.to_owned(),
         })
     }
@@ -280,7 +281,7 @@ impl Host {
     ///
     /// As [`Host::facts`], also if the operation is refused or fails.
     pub fn operate(&self, resource: &str, request: Request) -> Result<()> {
-        self.call(&Call::Operate {
+        self.call(call::Operate {
             resource: resource.to_owned(),
             request: request.into(),
         })
@@ -293,25 +294,26 @@ impl Host {
     /// As [`Host::facts`]. The exit status is not checked.
     pub fn command(&self, arguments: &[&str], timeout: Duration) -> Result<CommandOutput> {
         let arguments = arguments.iter().map(|&word| word.to_owned()).collect();
-        self.call(&Call::Command { arguments, timeout })
+        self.call(call::Command { arguments, timeout })
     }
 
     pub(crate) fn has_timed_out(&self) -> bool {
         lock(&self.transport).has_timed_out()
     }
 
-    pub(crate) fn call<T: DeserializeOwned>(&self, call: &Call) -> Result<T> {
+    pub(crate) fn call<C: TypedCall>(&self, call: C) -> Result<C::Reply> {
         self.call_until(call, &|| false)
     }
 
     /// Ends the session if it is `cancelled` before the reply.
-    pub(crate) fn call_until<T: DeserializeOwned>(
+    pub(crate) fn call_until<C: TypedCall>(
         &self,
-        call: &Call,
+        call: C,
         cancelled: &dyn Fn() -> bool,
-    ) -> Result<T> {
+    ) -> Result<C::Reply> {
+        let call = call.into_call();
         let name = &self.name;
-        let line = serde_json::to_string(call).context("cannot encode a request")? + "\n";
+        let line = serde_json::to_string(&call).context("cannot encode a request")? + "\n";
         let reply = lock(&self.transport).exchange(name, &line, call.deadline(), cancelled)?;
         match serde_json::from_slice(&reply).context(format!("{name}: invalid reply"))? {
             Reply::Done(value) => Ok(value),

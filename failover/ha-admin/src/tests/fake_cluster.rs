@@ -12,7 +12,7 @@ use super::healthy;
 use crate::model::files::Files;
 use crate::model::named::{NamedFile, NamedFiles};
 use crate::planners::survey::{NodeSurvey, Survey};
-use crate::protocol::{Applied, Call, Reply};
+use crate::protocol::{Applied, Call, Reply, call};
 use crate::session::host::{Host, Transport};
 use crate::{Admin, Hosts};
 
@@ -123,14 +123,14 @@ impl State {
     fn query(&mut self, index: usize, call: &Call) -> Option<Vec<u8>> {
         let node = &self.survey.nodes[index];
         Some(match call {
-            Call::ReadConfig => {
+            Call::ReadConfig(_) => {
                 self.locked.push(node.name.clone());
                 done(&node.config)
             }
-            Call::Facts { resource, .. } => done(&node.facts[resource]),
-            Call::Inventory => done(&node.inventory),
-            Call::Validate { .. } => done(Vec::<Finding>::new()),
-            Call::ReadNamedFiles(paths) => {
+            Call::Facts(call::Facts { resource, .. }) => done(&node.facts[resource]),
+            Call::Inventory(_) => done(&node.inventory),
+            Call::Validate(_) => done(Vec::<Finding>::new()),
+            Call::ReadNamedFiles(call::ReadNamedFiles(paths)) => {
                 let mut contents =
                     BTreeMap::from_iter(paths.iter().map(|path| (path.clone(), None)));
                 contents.extend(node.named.contents.clone());
@@ -149,7 +149,7 @@ impl State {
             let mut resources = on_disk.chain(&self.in_effect).flat_map(Files::resources);
             resources.any(|resource| resource.containers.iter().any(|it| it.name == name))
         };
-        if let Call::Operate { request, .. } = &call
+        if let Call::Operate(call::Operate { request, .. }) = &call
             && let Request::RemoveContainer { container, .. } = &**request
         {
             assert!(
@@ -168,11 +168,11 @@ impl State {
         };
         let generation = config.generation().cloned();
         match call {
-            Call::Install {
+            Call::Install(call::Install {
                 old,
                 new,
                 operation,
-            } => {
+            }) => {
                 let is_unedited = config.files == old
                     || config.applied.as_ref().unwrap().accounts_for(&config.files);
                 config.applied = Some(Applied {
@@ -184,19 +184,19 @@ impl State {
                 });
                 config.files = new;
             }
-            Call::Restore { old } => {
+            Call::Restore(call::Restore { old }) => {
                 (config.applied, config.files) = (Some(settled(old.clone(), generation)), old)
             }
-            Call::Commit {
+            Call::Commit(call::Commit {
                 files,
                 generation,
                 versions,
                 ..
-            } => {
+            }) => {
                 config.applied = Some(settled(files.unwrap(), generation));
                 node.named.common.extend(versions);
             }
-            Call::Reload => {
+            Call::Reload(_) => {
                 self.in_effect[index] = config.files.clone();
                 let resource = &config.files.resources()[0];
                 if let Some(record) = &mut facts.store {
@@ -207,15 +207,17 @@ impl State {
                     .containers
                     .retain(|name, _| placed.iter().any(|it| it.name == *name));
             }
-            Call::WriteNamedFiles(files) => node.named.contents.extend(files),
-            Call::Operate { request, .. } => match *request {
+            Call::WriteNamedFiles(call::WriteNamedFiles(files)) => {
+                node.named.contents.extend(files)
+            }
+            Call::Operate(call::Operate { request, .. }) => match *request {
                 Request::RemoveContainer { container, .. } => {
                     facts.lxcpath.retain(|name| *name != container)
                 }
                 Request::StopContainer { .. } => {}
                 other => panic!("the fake node cannot {}", other.name()),
             },
-            Call::TestFenceDevices => {}
+            Call::TestFenceDevices(_) => {}
             other => panic!(
                 "the fake node lacks {}",
                 serde_json::to_string(&other).unwrap()

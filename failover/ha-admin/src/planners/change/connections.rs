@@ -6,7 +6,7 @@ use ha_failover::{Code, Finding};
 use super::{Change, NodeChange};
 use crate::action::Action;
 use crate::plan::Plan;
-use crate::protocol::Call;
+use crate::protocol::call;
 
 /// A resource whose connections must be made anew.
 pub(super) struct Rewiring {
@@ -97,7 +97,7 @@ impl Change<'_> {
 
 impl Rewiring {
     fn reconnect(&self) -> Action {
-        Action::Call(Call::Reconnect {
+        Action::call(call::Reconnect {
             resource: self.resource.clone(),
         })
     }

@@ -10,7 +10,7 @@ use crate::action::Action;
 use crate::model::named::{BACKUP_DIR, Contents, NOTIFY, NamedFile, Version, digest, is_template};
 use crate::plan::Plan;
 use crate::planners::survey::NodeSurvey;
-use crate::protocol::Call;
+use crate::protocol::call;
 
 impl NodeChange<'_> {
     /// Whether it has a use for the file. A tiebreaker needs no secrets, and a package brings its own directory.
@@ -169,13 +169,13 @@ impl Change<'_> {
                 &node.name,
                 "restore-files",
                 "restore the credentials and settings",
-                Action::Call(Call::WriteNamedFiles(old)),
+                Action::call(call::WriteNamedFiles(old)),
             );
             plan.act(
                 &node.name,
                 "write-files",
                 "write the credentials and settings",
-                Action::Call(Call::WriteNamedFiles(written.clone())),
+                Action::call(call::WriteNamedFiles(written.clone())),
             );
         }
     }

@@ -19,7 +19,7 @@ use crate::model::named::{ETCD_CA, ETCD_CLIENT, ETCD_CLIENT_KEY, NamedFile};
 use crate::plan::Plan;
 use crate::planners::change::{Activation, Change, Stage};
 use crate::planners::survey::{NodeSurvey, Survey};
-use crate::protocol::{Call, ENABLE_AUTOMATIC};
+use crate::protocol::{ENABLE_AUTOMATIC, call};
 use crate::session::hosts::Hosts;
 
 pub(super) const AGENT_UNIT: &str = "failover-agent.service";
@@ -505,7 +505,7 @@ impl EnableAutomatic {
                         &node.name,
                         "enroll",
                         "log in to etcd, and bind the node's name to this machine",
-                        Call::Enroll,
+                        call::Enroll,
                     );
                 }
             });
@@ -530,7 +530,7 @@ fn start_agents(
             &node.name,
             "set-up-watchdog",
             "set up a watchdog",
-            Call::SetUpWatchdog,
+            call::SetUpWatchdog,
         );
     }
     agents.iter().for_each(|node| {
@@ -545,7 +545,7 @@ fn start_agents(
     for (n, node) in agents.iter().enumerate() {
         // The mode spreads only to the nodes with replicas.
         if armed && (n == 0 || is_tiebreaker(node)) {
-            plan.call(&node.name, "arm", "arm the agents", Call::Arm);
+            plan.call(&node.name, "arm", "arm the agents", call::Arm);
         }
     }
     for node in agents {

@@ -22,7 +22,7 @@ use crate::model::units::backup_timers;
 use crate::plan::Plan;
 use crate::planners::change::{Activation, Change, NodeChange, Stage};
 use crate::planners::survey::Survey;
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::hosts::Hosts;
 
 const HOST_ALIAS: &str = "ha-failover-backup";
@@ -295,7 +295,7 @@ impl EnableBackups {
             .first()
             .filter(|_| host.is_some() && nodes.iter().all(|node| node.inventory.has_backup));
         let forced_command = asked
-            .map(|node| hosts.get(&node.name)?.call(&Call::ForcedCommand))
+            .map(|node| hosts.get(&node.name)?.call(call::ForcedCommand))
             .transpose()?;
         let login = host.zip(forced_command).map(|(host, forced_command)| {
             Login::prepare(hosts, host, present, forced_command)
@@ -428,10 +428,10 @@ impl EnableBackups {
                 let ssh = ssh.split_whitespace().map(str::to_owned).collect();
                 let dir = format!("{}/", self.target.dir);
                 let call = match is_confined {
-                    true => Call::ProbeTarget { ssh, dir },
-                    false => Call::TestTarget { ssh, dir },
+                    true => Action::call(call::ProbeTarget { ssh, dir }),
+                    false => Action::call(call::TestTarget { ssh, dir }),
                 };
-                plan.call(
+                plan.act(
                     &node.name,
                     "test-target",
                     "write a file to the target",

@@ -21,7 +21,7 @@ use crate::model::units::backup_timers;
 use crate::plan::Plan;
 use crate::planners::change::{Activation, Change, NodeChange, Stage};
 use crate::planners::survey::{NodeSurvey, Survey};
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::hosts::Hosts;
 
 /// Reverses an `enable`. The containers keep running.
@@ -168,7 +168,7 @@ fn backups(plan: &mut Plan<'_>, survey: &Survey, mut change: Change<'_>, resourc
                 &active.name,
                 "forget-backups",
                 format!("stop monitoring the backups of {name}"),
-                Call::ForgetBackups {
+                call::ForgetBackups {
                     resource: name.clone(),
                 },
             ),
@@ -200,7 +200,7 @@ fn stop_agents(plan: &mut Plan<'_>, survey: &Survey, etcd_is_gone: bool) {
     let agents = Vec::from_iter(survey.nodes.iter().filter(|node| !own(node).is_empty()));
     for (index, node) in agents.iter().enumerate() {
         if index == 0 && node.has_enabled(AGENT_UNIT) {
-            plan.undo(&node.name, "arm", "arm the agents", Action::Call(Call::Arm));
+            plan.undo(&node.name, "arm", "arm the agents", Action::call(call::Arm));
         }
         let mode = if own(node).iter().all(Resource::by_quorum) {
             Mode::Ignore
@@ -211,7 +211,7 @@ fn stop_agents(plan: &mut Plan<'_>, survey: &Survey, etcd_is_gone: bool) {
             &node.name,
             "disarm",
             "disarm the agent, so that it moves no store when it stops",
-            Call::Disarm { mode, etcd_is_gone },
+            call::Disarm { mode, etcd_is_gone },
         );
     }
     for node in &agents {
@@ -221,7 +221,7 @@ fn stop_agents(plan: &mut Plan<'_>, survey: &Survey, etcd_is_gone: bool) {
                 &node.name,
                 "enable-units",
                 format!("enable {AGENT_UNIT}"),
-                Action::Call(Call::EnableUnits([AGENT_UNIT.into()].into())),
+                Action::call(call::EnableUnits([AGENT_UNIT.into()].into())),
             );
         }
         // It may run without being enabled.
@@ -229,7 +229,7 @@ fn stop_agents(plan: &mut Plan<'_>, survey: &Survey, etcd_is_gone: bool) {
             &node.name,
             "disable-units",
             format!("stop and disable {AGENT_UNIT}"),
-            Call::DisableUnits([AGENT_UNIT.into()].into()),
+            call::DisableUnits([AGENT_UNIT.into()].into()),
         );
     }
     for node in &agents {
@@ -241,7 +241,7 @@ fn stop_agents(plan: &mut Plan<'_>, survey: &Survey, etcd_is_gone: bool) {
                     &node.name,
                     "forget",
                     text,
-                    Call::Forget {
+                    call::Forget {
                         resource: resource.name,
                         etcd_is_gone,
                     },
@@ -282,7 +282,7 @@ fn automatic(
             &node.name,
             "remove-watchdog",
             "no longer load softdog at boot",
-            Call::RemoveWatchdog,
+            call::RemoveWatchdog,
         );
         if !node.has_enabled(BOOT_UNIT) && survey.pacemaker.is_empty() {
             plan.enable_units(node, [BOOT_UNIT.to_owned()].into());
@@ -328,7 +328,7 @@ fn automatic(
                     node,
                     "reconnect",
                     text,
-                    Call::Reconnect {
+                    call::Reconnect {
                         resource: resource.name.clone(),
                     },
                 );
@@ -341,7 +341,7 @@ fn automatic(
             &node.name,
             "retire",
             "remove the placement and the resources of drbd.conf",
-            Call::Retire,
+            call::Retire,
         );
     }
     Ok(())

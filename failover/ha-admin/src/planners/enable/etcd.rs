@@ -16,7 +16,7 @@ use crate::model::named::{ETCD_CA, ETCD_CA_KEY, ETCD_CLIENT, ETCD_CLIENT_KEY, Na
 use crate::plan::Plan;
 use crate::planners::change::Change;
 use crate::planners::survey::Survey;
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::hosts::Hosts;
 
 /// Debian's package starts an etcd of its own on 2379 and 2380.
@@ -152,11 +152,7 @@ impl EtcdSurvey {
                 .find(|(it, _)| it == name)
                 .map(|(_, at)| at.ip())
         };
-        let routed = |node: &str| {
-            hosts
-                .get(node)?
-                .call::<IpAddr>(&Call::AddressFor(witness.address))
-        };
+        let routed = |node: &str| hosts.get(node)?.call(call::AddressFor(witness.address));
         let mut addresses = Vec::new();
         for node in &nodes {
             let address = listed(&node.name).map_or_else(|| routed(&node.name), Ok)?;

@@ -14,7 +14,7 @@ use crate::model::named::NamedFile;
 use crate::plan::Plan;
 use crate::planners::change::{Activation, Stage};
 use crate::planners::survey::Survey;
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::hosts::Hosts;
 
 /// A password that only one node's device has is in a file with a dot and that node's name appended.
@@ -210,7 +210,7 @@ impl EnableFencing {
                     &node.name,
                     "test-fence-device",
                     "ask the peers' fence devices for the power state",
-                    Call::TestFenceDevices,
+                    call::TestFenceDevices,
                 );
             }
         });

@@ -14,7 +14,7 @@ use crate::model::units::STATUSD;
 use crate::plan::Plan;
 use crate::planners::change::{Activation, NodeChange, Stage};
 use crate::planners::survey::{NodeSurvey, Survey};
-use crate::protocol::Call;
+use crate::protocol::call;
 use crate::session::hosts::Hosts;
 
 pub(crate) const UNITS: [&str; 2] = ["ha-failover-watch.service", STATUSD];
@@ -194,7 +194,7 @@ impl EnableMonitoring {
                     &node.name,
                     "test-notification",
                     "send a test notification",
-                    Call::TestNotification,
+                    call::TestNotification,
                 );
             }
         });
@@ -205,7 +205,7 @@ impl EnableMonitoring {
                 &node.name,
                 "require-running",
                 format!("check that {STATUSD} keeps running"),
-                Call::RequireRunning(STATUSD.into()),
+                call::RequireRunning(STATUSD.into()),
             );
         }
         Ok(plan)
@@ -219,7 +219,7 @@ pub(crate) fn restart_statusd(plan: &mut Plan<'_>, node: &NodeSurvey) {
             &node.name,
             "restart-statusd",
             format!("restart {STATUSD}"),
-            Call::RestartUnit(STATUSD.into()),
+            call::RestartUnit(STATUSD.into()),
         );
     }
 }

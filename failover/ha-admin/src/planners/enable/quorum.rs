@@ -15,7 +15,7 @@ use crate::model::files::{Files, host_section, resource_table};
 use crate::plan::Plan;
 use crate::planners::change::{Activation, Change, Stage};
 use crate::planners::survey::{NodeSurvey, Survey};
-use crate::protocol::Call;
+use crate::protocol::call;
 
 const MESH: &str = "connection-mesh";
 const QUORUM: [(&str, &str); 3] = [
@@ -252,7 +252,7 @@ impl Conversion<'_> {
                 node,
                 "reconnect",
                 format!("add the connection of {resource} to {name}"),
-                Call::Reconnect {
+                call::Reconnect {
                     resource: resource.clone(),
                 },
             );
@@ -402,7 +402,7 @@ pub(super) fn convert(
                 node,
                 "reconnect",
                 format!("restore the connections of {resource}"),
-                Action::Call(Call::Reconnect { resource }),
+                Action::call(call::Reconnect { resource }),
             );
         }
     }

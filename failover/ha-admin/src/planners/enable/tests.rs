@@ -9,7 +9,7 @@ use super::*;
 use crate::Apply;
 use crate::model::named::{NamedFile, Version, digest};
 use crate::planners::survey::Survey;
-use crate::protocol::Call;
+use crate::protocol::{Call, call};
 use crate::tests::{check, healthy, outline};
 
 const FILE: &str = "/etc/ha-failover/password";
@@ -52,7 +52,7 @@ fn apply_overwrites_a_file_on_the_peer_only_if_it_is_an_unedited_earlier_version
         }
         let plan = Apply::default().plan_from(&survey).unwrap();
         let written = plan.calls().find_map(|(node, call)| match call {
-            Call::WriteNamedFiles(files) => Some((
+            Call::WriteNamedFiles(call::WriteNamedFiles(files)) => Some((
                 node,
                 files[Path::new(FILE)]
                     .as_ref()
