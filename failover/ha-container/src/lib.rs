@@ -2,6 +2,7 @@
 
 mod archive;
 mod bytes;
+pub mod create;
 mod error;
 pub mod export;
 pub mod exposure;

@@ -12,13 +12,12 @@ mod template;
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::time::Duration;
 
 use bounded_read::Limit;
 use confined_fs::Dir;
-use ha_container::import::Import;
+use ha_container::create::{NewRootfs, Source, await_freed_space};
 use ha_container::own_files::Relocation;
-use ha_container::subvolumes::{remove_tree, wait_for_space};
+use ha_container::subvolumes::remove_tree;
 use ha_container::{Usage, exposure};
 use ha_failover::placement::is_plain_name;
 use ha_failover::preflight::mounts_outside_store;
@@ -34,8 +33,6 @@ const STAGING: &str = ".creating";
 pub(super) const UNFINISHED: &str = ".unregistered";
 /// Exists beside that in a restored container.
 pub(super) const RESTORED: &str = ".restored";
-/// How long to wait until the space of a failed import is free again.
-const CLEANING: Duration = Duration::from_secs(60);
 const TEMPLATE_DIRS: [&str; 2] = ["/usr/share/lxc/templates", "/usr/local/share/lxc/templates"];
 
 pub(super) fn host() -> Result<ContainerHost> {
@@ -159,7 +156,7 @@ pub(super) fn build(cluster: &Cluster, new: &CreateContainer) -> Result<()> {
     });
     if built.is_err() {
         // The first error says more, and the next run tries again.
-        let _ = remove_tree(&staging, &new.name).map(|()| wait_for_space(&store, CLEANING));
+        let _ = remove_tree(&staging, &new.name).map(|()| await_freed_space(&store));
     }
     // It fails if something is left.
     let _ = store.remove(STAGING);
@@ -192,7 +189,7 @@ pub(super) fn finish(cluster: &Cluster, resource: &str, name: &str) -> Result<Ve
 
 fn assemble(staging: &Dir, resource: &Resource, new: &CreateContainer, what: &str) -> Result<()> {
     let lxcpath = LxcPath::new(staging.path()).context(what)?;
-    let import = fill(&lxcpath, new).context(what)?;
+    let filled = fill(&lxcpath, new).context(what)?;
     let home = staging.dir(&new.name).context(what)?;
     let (file, rootfs) = (
         home.path().join("config"),
@@ -210,23 +207,25 @@ fn assemble(staging: &Dir, resource: &Resource, new: &CreateContainer, what: &st
         return Err(failed(format!("{what}: {}", finding.evidence)).remedy(finding.remedy));
     }
     let target = resource.lxcpath.join(&new.name);
-    complete(&home, &target, import, &new.lacks).context(what)
+    complete(&home, &target, filled, &new.lacks).context(what)
 }
 
 fn complete(
     home: &Dir,
     target: &Path,
-    mut import: Option<Import>,
+    mut rootfs: NewRootfs,
     lacks: &[String],
 ) -> ha_container::Result<()> {
-    let (usage, rootfs) = (Usage::read(home.path())?, home.dir("rootfs")?);
-    if let Some(import) = import.as_mut().filter(|_| !usage.id_map().is_empty()) {
-        import.drop_devices(&rootfs)?;
+    let usage = Usage::read(home.path())?;
+    let map = usage.id_map();
+    if !map.is_empty() {
+        rootfs.drop_devices()?;
     }
-    usage.id_map().convert(&rootfs, Path::new("/"))?;
-    let lost = import.map(|import| import.seal(&rootfs)).transpose()?;
+    rootfs.convert_owners(&map)?;
+    let lost = rootfs.seal()?;
     exposure::restrict(home, &usage)?;
-    let moved = Relocation::new(rootfs.path(), [home.path().to_owned()], target);
+    let root = home.dir("rootfs")?;
+    let moved = Relocation::new(root.path(), [home.path().to_owned()], target);
     // A template may write an fstab.
     for name in ["config", "fstab"] {
         let text = home
@@ -236,35 +235,25 @@ fn complete(
             home.replace(name, &moved.apply(&text), 0o600, None)?;
         }
     }
-    let lost = [lacks, &ha_container::described(&lost.unwrap_or_default())]
-        .concat()
-        .join("\n");
+    let lost = [lacks, &lost].concat().join("\n");
     Ok(home.replace(UNFINISHED, lost.as_bytes(), 0o600, None)?)
 }
 
-/// Returns `None` for a template, which leaves nothing to seal.
-fn fill(lxcpath: &LxcPath, new: &CreateContainer) -> ha_container::Result<Option<Import>> {
+fn fill(lxcpath: &LxcPath, new: &CreateContainer) -> ha_container::Result<NewRootfs> {
     let container = ContainerName::new(new.name.as_str())?;
-    let (source, import): (_, fn(&Path, &Dir, Duration) -> _) = match &new.source {
+    let source = match &new.source {
         ContainerSource::Template { name, arguments } => {
             let template = arguments
                 .iter()
                 .fold(Template::new(container, name), Template::arg);
             template::run(lxcpath, &template, new.deadline)?;
-            return Ok(None);
+            let home = Dir::open(lxcpath.as_path())?.dir(&new.name)?;
+            return Ok(NewRootfs::of_template(home.dir("rootfs")?));
         }
-        ContainerSource::Archive(path) => (path, Import::archive),
-        ContainerSource::Directory(path) => (path, Import::directory),
+        ContainerSource::Archive(path) => Source::Archive(path),
+        ContainerSource::Directory(path) => Source::Directory(path),
     };
-    let mut imported = None;
-    // The caller writes the configuration, with its restrictions.
-    let spec =
-        CreateSpec::new(container)
-            .unconfined()
-            .populate_send(|root| -> ha_container::Result<()> {
-                imported = Some(import(source, &Dir::open(root)?, new.deadline)?);
-                Ok(())
-            });
-    Container::create(lxcpath, spec, new.deadline)?.done()?;
-    Ok(imported)
+    // The caller writes the configuration, with its restrictions and its ID map.
+    let spec = CreateSpec::new(container).unconfined();
+    Ok(NewRootfs::import(lxcpath, spec, source, new.deadline, |_| Ok(()))?.done()?)
 }

@@ -4,18 +4,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bounded_read::Limit;
-use confined_fs::Dir;
-use ha_container::import::Import;
-use ha_container::{Usage, subvolumes};
-use lxc_rs::{ConfigFile, Container, ContainerName, CreateSpec, IdMap, LxcPath, Outcome};
+use ha_container::Usage;
+use ha_container::create::{NewRootfs, Source};
+use lxc_rs::{ConfigFile, ContainerName, CreateSpec, IdMap, LxcPath, Outcome};
 
 use crate::base::error::{Error, ErrorKind, Result, chain};
 use crate::base::human;
 use crate::model::facts::ContainerState;
 use crate::node::Node;
-
-/// How long to wait until the space of a failed copy is free again.
-const CLEANING: Duration = Duration::from_secs(60);
 
 /// A new container for the store.
 #[derive(Clone, Debug)]
@@ -88,31 +84,15 @@ impl Node {
         let map = Usage::of(&lxcpath.as_path().join(name), &config).id_map();
         let is_unprivileged = !map.is_empty();
         let map = config.get("lxc.idmap").map_or(map, |_| IdMap::default());
-        let mut filled = None;
-        let spec = spec.populate_send(|rootfs| -> ha_container::Result<()> {
-            let root = Dir::open(rootfs)?;
-            let mut import = Import::directory(&new.rootfs, &root, deadline)?;
+        let source = Source::Directory(&new.rootfs);
+        let created = NewRootfs::import(&lxcpath, spec, source, deadline, |rootfs| {
             if is_unprivileged {
-                import.drop_devices(&root)?;
+                rootfs.drop_devices()?;
             }
-            map.convert(&root, rootfs)?;
-            filled = Some((import, root));
-            Ok(())
+            rootfs.convert_owners(&map)
         });
-        let created = Container::create(&lxcpath, spec, deadline).map_err(failed);
-        if created.is_err() {
-            filled = None;
-            let _ = Dir::open(lxcpath.as_path())
-                .map(|store| subvolumes::wait_for_space(&store, CLEANING));
-        }
-        match created? {
-            Outcome::Done(_) => {
-                let lost = filled.map(|(import, root)| import.seal(&root)).transpose();
-                Ok(lost.map_or_else(
-                    |e| vec![chain(&e)],
-                    |lost| ha_container::described(&lost.unwrap_or_default()),
-                ))
-            }
+        match created.map_err(failed)? {
+            Outcome::Done(rootfs) => Ok(rootfs.seal().unwrap_or_else(|e| vec![chain(&e)])),
             Outcome::Unknown(_) => Err(Error::new(
                 ErrorKind::Observe,
                 format!(
