@@ -22,12 +22,12 @@ mod session;
 mod tests;
 
 pub use ha_failover::{Error, Result};
-pub use model::backup_program;
 pub use model::blueprint::{ContainerNetwork, ContainerSource, CreateContainer, InterfaceAddress};
 pub use model::files::Files;
 pub use model::limits::{CpuLimit, Limits, SizeLimit};
 pub use model::listed_container::ListedContainer;
 pub use model::ready::ReadyCheck;
+pub use model::{backup_program, backup_settings};
 pub use plan::Plan;
 pub use planners::apply::Apply;
 pub use planners::change;

@@ -1,7 +1,7 @@
 //! The data that planners and server share: configuration files, and the descriptions of containers and backups.
 
 pub mod backup_program;
-pub(crate) mod backup_settings;
+pub mod backup_settings;
 pub(crate) mod blueprint;
 pub(crate) mod container_tables;
 pub(crate) mod diff;

@@ -50,8 +50,11 @@ impl NamedFile {
     }
 
     pub(crate) fn text(&self) -> String {
+        // Comments may be in any 8-bit encoding.
+        let lossy = String::from_utf8_lossy(&self.content).into_owned();
         bounded_read::decode_text(self.content.clone())
-            .unwrap_or_else(|_| String::from_utf8_lossy(&self.content).into_owned())
+            .or_else(|_| bounded_read::decode_text(lossy.clone().into()))
+            .unwrap_or(lossy)
     }
 }
 

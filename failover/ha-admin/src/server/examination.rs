@@ -15,6 +15,7 @@ use crate::applied;
 use crate::base::error::Context;
 use crate::base::hash::fnv1a;
 use crate::base::system;
+use crate::model::backup_settings::has_remote_target;
 use crate::model::examination::{Examination, Tick, Units};
 use crate::model::files::{Files, SAFE_FENCING};
 use crate::model::named::BACKUP_DIR;
@@ -110,10 +111,7 @@ pub(super) fn examine(local: &Local, doctor: bool) -> Result<Examination> {
             .strip_suffix(".conf")
             .zip(named::read_file(&path)?)
         {
-            let is_remote = file
-                .text()
-                .lines()
-                .any(|line| line.trim_start().starts_with("TARGET=") && line.contains("--via"));
+            let is_remote = has_remote_target(&file.text());
             found.backups.insert(name.to_owned(), is_remote);
         }
     }

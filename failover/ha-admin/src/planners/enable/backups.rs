@@ -16,7 +16,7 @@ use crate::base::ssh::quoted;
 use crate::base::system::run;
 use crate::ensemble::Machine;
 use crate::model::backup_program::Place;
-use crate::model::backup_settings::{other_options, value_in, with_values};
+use crate::model::backup_settings::{other_options, spelled, spelling_in, target, with_values};
 use crate::model::named::{BACKUP_HOST_KEYS, BACKUP_KEY, NamedFile, backup_settings};
 use crate::model::units::backup_timers;
 use crate::plan::Plan;
@@ -240,7 +240,8 @@ pub(crate) fn inherit(
             .map(NamedFile::text)
             .unwrap_or_default();
         let [old, new] = [&model.name, name].map(|name| format!("/{name} --files"));
-        let Some(target) = value_in(&text, "TARGET").filter(|target| target.contains(&old)) else {
+        let Some(target) = spelling_in(&text, "TARGET").filter(|target| target.contains(&old))
+        else {
             let problem = format!(
                 "the backup settings of {} cannot be adapted to it, so it gets no backups",
                 model.name
@@ -321,22 +322,24 @@ impl EnableBackups {
             .ssh()
             .map(|ssh| format!(" --via '{ssh}'"))
             .unwrap_or_default();
-        let old = present.as_deref().and_then(|text| value_in(text, "TARGET"));
-        let options = match old.filter(|old| !old.trim_matches(['"', '\'', ' ']).is_empty()) {
-            None => " --target-policy 'min 2d, 14d 8w 12m *y'".to_owned(),
-            Some(old) => other_options(old).ok_or_else(|| {
-                let path = backup_settings(&resource.name);
-                usage(format!(
-                    "the quotes of TARGET in {} are too intricate to keep",
-                    path.display()
-                ))
-                .remedy("put it in double quotes, with only single quotes inside")
-            })?,
+        let options = match target(present.as_deref().unwrap_or_default()) {
+            Some(old) if old.trim_matches(['"', '\'', ' ']).is_empty() => {
+                Some(" --target-policy 'min 2d, 14d 8w 12m *y'".to_owned())
+            }
+            old => old.and_then(|old| other_options(&old)),
         };
+        let options = options.ok_or_else(|| {
+            let path = backup_settings(&resource.name);
+            usage(format!(
+                "{} has a quote that is never closed, or a comment inside the value of TARGET",
+                path.display()
+            ))
+            .remedy("close the quote, and put any comment after it")
+        })?;
         let (dir, name) = (&self.target.dir, &resource.name);
         let target = (
             "TARGET",
-            format!("\"--to {dir}/{name} --files{via}{options}\""),
+            spelled(&format!("--to {dir}/{name} --files{via}{options}")),
         );
         if let Some(text) = &present {
             return Ok(with_values(text, &[target]));

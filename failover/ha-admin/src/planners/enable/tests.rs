@@ -174,26 +174,6 @@ fn an_existing_etcd_is_tested_before_the_agents_start() {
 }
 
 #[test]
-fn changing_the_backup_target_keeps_the_other_backup_options() {
-    #[rustfmt::skip]
-    let table = [
-        ("\"--to /a --files --full-every week\"", Some(" --full-every week")),
-        ("\"--via='ssh -p 2 nas' --target-policy='min 2d, *y' --to=/a\"", Some(" --target-policy='min 2d, *y'")),
-        ("--to /a --via ssh # it's far", Some("")),
-        ("\"--to /a --target-policy 'min no'\" # far", Some(" --target-policy 'min no'")),
-        ("'--to /a --target-policy \"14d 8w\"'", None),
-        ("\"--to /a \\", None),
-    ];
-    for (value, expected) in table {
-        assert_eq!(
-            crate::model::backup_settings::other_options(value).as_deref(),
-            expected,
-            "{value}"
-        );
-    }
-}
-
-#[test]
 fn a_malformed_backup_target_or_one_that_would_need_quoting_is_refused() {
     for good in ["/srv/backups", "nas:/volume1/backups/", "ann@[fd00::1]:/b"] {
         assert!(good.parse::<BackupTarget>().is_ok(), "{good}");

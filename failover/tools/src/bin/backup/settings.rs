@@ -1,15 +1,11 @@
 //! Reads the settings of scheduled backups.
-//!
-//! The syntax is that of systemd's `EnvironmentFile`, which read the files of earlier releases, with comments at the end of a
-//! line.
 
 use std::collections::BTreeMap;
-use std::iter::Peekable;
 use std::path::{Path, PathBuf};
-use std::str::Chars;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bounded_read::Limit;
+use ha_admin::backup_settings::{self, Value};
 use node_ops::shown;
 
 const DIR: &str = "/etc/ha-failover/backup";
@@ -27,19 +23,10 @@ const KEYS: [&str; 8] = [
 /// A settings file. A wrong value is an error only when it is used, so that the failure can be recorded in the store.
 pub(crate) struct Settings {
     pub(crate) path: PathBuf,
-    values: BTreeMap<String, Value>,
+    /// Each with its line, or 0 if it is from the environment.
+    values: BTreeMap<String, (usize, Value)>,
     /// Descriptions of the lines that have no effect.
     pub(crate) ignored: Vec<String>,
-}
-
-#[derive(Default)]
-struct Value {
-    line: usize,
-    text: String,
-    /// What follows `text` in an unquoted value, from the blanks before the comment on.
-    comment: String,
-    /// A quote is never closed, and has swallowed later lines.
-    runs_on: bool,
 }
 
 impl Settings {
@@ -72,43 +59,25 @@ impl Settings {
     fn add_missing(&mut self, variable: impl Fn(&str) -> Option<String>) {
         for key in KEYS {
             if let Some(text) = variable(key).filter(|text| !text.is_empty()) {
-                let value = Value {
-                    text,
-                    ..Value::default()
-                };
-                self.values.entry(key.to_owned()).or_insert(value);
+                let mut value = Value::default();
+                value.text = text;
+                self.values.entry(key.to_owned()).or_insert((0, value));
             }
         }
     }
 
     fn parse(path: PathBuf, text: &str) -> Self {
-        let mut scanner = Scanner {
-            chars: text.chars().peekable(),
-            line: 1,
-        };
         let (mut values, mut ignored) = (BTreeMap::new(), Vec::new());
-        loop {
-            scanner.take_while(char::is_whitespace);
-            let line = scanner.line;
-            match scanner.chars.peek() {
-                None => break,
-                Some('#' | ';') => {
-                    scanner.rest_of_line();
-                    continue;
-                }
-                Some(_) => {}
-            }
-            let key = scanner.take_while(|c| c != '=' && c != '\n');
-            let key = key.trim_end();
-            let value = (scanner.next() == Some('=')).then(|| scanner.value());
+        for assignment in backup_settings::assignments(text) {
+            let (line, key) = (assignment.line, assignment.key.as_str());
             // Other variables are for ssh and hooks.
             let is_variable = key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
                 && !KEYS
                     .iter()
                     .any(|known| strsim::damerau_levenshtein(known, &key.to_uppercase()) <= 1);
-            match value {
+            match assignment.value {
                 Some(value) if KEYS.contains(&key) => {
-                    values.insert(key.to_owned(), Value { line, ..value });
+                    values.insert(key.to_owned(), (line, value));
                 }
                 Some(value) if is_variable && !value.runs_on => {}
                 _ => ignored.push(format!(
@@ -133,8 +102,8 @@ impl Settings {
 
     /// `FILE:LINE: KEY`, for messages.
     pub(crate) fn place(&self, key: &str) -> String {
-        match self.values.get(key).filter(|value| value.line > 0) {
-            Some(value) => format!("{}:{}: {key}", shown(&self.path), value.line),
+        match self.values.get(key).filter(|(line, _)| *line > 0) {
+            Some((line, _)) => format!("{}:{line}: {key}", shown(&self.path)),
             None => format!("{}: {key}", shown(&self.path)),
         }
     }
@@ -150,7 +119,7 @@ impl Settings {
     pub(crate) fn dir(&self, key: &str) -> Result<String> {
         let text = self.required(key)?;
         // Earlier releases took a comment for a part of the name, and may have put snapshots there.
-        let comment = self.values.get(key).map_or("", |value| &value.comment);
+        let comment = self.values.get(key).map_or("", |(_, value)| &value.comment);
         let literal = format!("{text}{comment}");
         if !comment.is_empty() && Path::new(&literal).is_dir() {
             return Ok(literal);
@@ -165,131 +134,26 @@ impl Settings {
 
     /// An optional value, split into words as systemd splits `$KEY` in a command.
     pub(crate) fn words(&self, key: &str) -> Result<Vec<String>> {
-        let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
-        let mut chars = self.text(key)?.chars();
-        while let Some(c) = chars.next() {
-            match (c, quote) {
-                ('\\', _) => word.get_or_insert_default().extend(chars.next()),
-                (_, Some(open)) if c == open => quote = None,
-                ('\'' | '"', None) => {
-                    word.get_or_insert_default();
-                    quote = Some(c);
-                }
-                ('#', None) if word.is_none() => bail!(
-                    "{} has a comment inside its value; put it after the closing quote",
-                    self.place(key)
-                ),
-                (_, None) if c.is_ascii_whitespace() => words.extend(word.take()),
-                _ => word.get_or_insert_default().push(c),
-            }
-        }
-        words.extend(word);
-        Ok(words)
+        backup_settings::words(self.text(key)?).with_context(|| {
+            format!(
+                "{} has a comment inside its value; put it after the closing quote",
+                self.place(key)
+            )
+        })
     }
 
     fn text(&self, key: &str) -> Result<&str> {
-        if let Some((open, _)) = self.values.iter().find(|(_, value)| value.runs_on)
+        if let Some((open, _)) = self.values.iter().find(|(_, (_, value))| value.runs_on)
             && (open == key || !self.values.contains_key(key))
         {
             bail!("{} has a quote that is never closed", self.place(open));
         }
-        match self.values.get(key) {
+        match self.values.get(key).map(|(_, value)| value) {
             Some(value) if value.text.contains(char::REPLACEMENT_CHARACTER) => Err(anyhow!(
                 "{} is not valid UTF-8; save the file as UTF-8",
                 self.place(key)
             )),
             value => Ok(value.map_or("", |value| &value.text)),
-        }
-    }
-}
-
-struct Scanner<'a> {
-    chars: Peekable<Chars<'a>>,
-    line: usize,
-}
-
-impl Scanner<'_> {
-    fn next(&mut self) -> Option<char> {
-        let c = self.chars.next();
-        self.line += usize::from(c == Some('\n'));
-        c
-    }
-
-    fn take_while(&mut self, wanted: impl Fn(char) -> bool) -> String {
-        let mut text = String::new();
-        while self.chars.peek().is_some_and(|c| wanted(*c)) {
-            text.extend(self.next());
-        }
-        text
-    }
-
-    fn rest_of_line(&mut self) -> String {
-        self.take_while(|c| c != '\n')
-    }
-
-    fn blanks(&mut self) -> String {
-        self.take_while(|c| c == ' ' || c == '\t')
-    }
-
-    /// Any number of quoted parts, and then unquoted text.
-    fn value(&mut self) -> Value {
-        let (mut value, mut quoted) = (Value::default(), false);
-        loop {
-            let apart = !self.blanks().is_empty() || quoted;
-            match self.chars.peek().copied() {
-                Some(quote @ ('\'' | '"')) => self.quoted(quote, &mut value),
-                Some('#' | ';') if apart => {
-                    self.rest_of_line();
-                    return value;
-                }
-                _ => {
-                    self.unquoted(&mut value);
-                    return value;
-                }
-            }
-            quoted = true;
-        }
-    }
-
-    fn quoted(&mut self, quote: char, value: &mut Value) {
-        self.next();
-        while let Some(c) = self.next() {
-            match c {
-                _ if c == quote => return,
-                '\\' if quote == '"' => match self.next() {
-                    Some('\n') | None => {}
-                    Some(c @ ('"' | '\\' | '`' | '$')) => value.text.push(c),
-                    Some(c) => value.text.extend(['\\', c]),
-                },
-                _ => value.text.push(c),
-            }
-        }
-        value.text.truncate(value.text.trim_end().len());
-        value.runs_on = value.text.contains('\n');
-    }
-
-    /// Quotes are kept for the splitting into words, and a `#` between them begins no comment.
-    fn unquoted(&mut self, value: &mut Value) {
-        let mut quote = None;
-        loop {
-            let blanks = self.blanks();
-            match self.chars.peek().copied() {
-                None | Some('\n') => return,
-                Some('#' | ';') if quote.is_none() && !blanks.is_empty() => {
-                    value.comment = blanks + self.rest_of_line().trim_end();
-                    return;
-                }
-                Some(_) => value.text.push_str(&blanks),
-            }
-            match self.next() {
-                Some('\\') => value.text.extend(self.next().filter(|c| *c != '\n')),
-                c => value.text.extend(c),
-            }
-            match (value.text.chars().next_back(), quote) {
-                (last @ Some('\'' | '"'), None) => quote = last,
-                (last, _) if last == quote => quote = None,
-                _ => {}
-            }
         }
     }
 }
