@@ -26,10 +26,8 @@ use crate::protocol::call;
 use crate::session::hosts::Hosts;
 
 const HOST_ALIAS: &str = "ha-failover-backup";
-/// Prints the host's public keys, from its files or else from its own sshd.
-const HOST_KEYS: &str = r#"set -- ${SSH_CONNECTION-}
-{ cat /etc/ssh/ssh_host_*_key.pub; ssh-keyscan -T 20 -p "${4-}" "${3-}" | cut -d' ' -f2-; } 2>/dev/null </dev/null | sed 's/^/key=/'
-"#;
+const HOST_KEYS: &str = include_str!("backups/host_keys.sh");
+const KEY_FUNCTIONS: &str = include_str!("backups/key.sh");
 
 /// Where backups go: `DIR`, or `[USER@]HOST:DIR`. Each store gets a directory below it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -159,37 +157,22 @@ impl Login {
         })
     }
 
-    /// Sets `f`, `gate` and `key`, and writes the other keys to `$f.new`.
-    fn prelude(&self) -> String {
-        let (key, id) = (
-            quoted(&format!("{} {HOST_ALIAS}", self.public_key)),
-            fnv1a(self.public_key.as_bytes()),
-        );
-        format!(
-            "set -e; umask 077; cd; mkdir -p .ssh; f=.ssh/authorized_keys gate=.ssh/{HOST_ALIAS}-{id:016x} key={key}\n\
-             touch $f; grep -vF \"$key\" $f >$f.new || [ $? = 1 ]\n"
-        )
+    /// A script that calls one of the [`KEY_FUNCTIONS`] with the key, its gate and `more` arguments.
+    fn script(&self, function: &str, more: &[&str]) -> String {
+        let key = format!("{} {HOST_ALIAS}", self.public_key);
+        let id = fnv1a(self.public_key.as_bytes());
+        let gate = format!(".ssh/{HOST_ALIAS}-{id:016x}");
+        let arguments = [&*key, &*gate].into_iter().chain(more.iter().copied());
+        let arguments = Vec::from_iter(arguments.map(quoted)).join(" ");
+        format!("{KEY_FUNCTIONS}{function} {arguments}\n")
     }
 
     fn revoke_script(&self) -> String {
-        self.prelude() + "cmp -s $f.new $f || mv $f.new $f; rm -f $f.new $gate $gate.dirs\n"
+        self.script("revoke", &[])
     }
 
-    /// The key keeps its earlier directories, so that a rollback finds them usable.
     fn authorize_script(&self, dir: &str) -> String {
-        let install = format!(
-            "printf %s {} >$gate.new; mv $gate.new $gate\n\
-             grep -qsxF -e {dir} $gate.dirs || printf '%s\\n' {dir} >>$gate.dirs\n",
-            quoted(&self.forced_command),
-            dir = quoted(dir)
-        );
-        let options = r#"restrict,command=\"sh $gate\""#;
-        // A file that may be a link is replaced only if it has an older line for this key.
-        format!(
-            "{}{install}line=\"{options} $key\"; grep -qxF \"$line\" $f || {{\n\
-             ! grep -qF \"$key\" $f || mv $f.new $f; printf '\\n%s\\n' \"$line\" >>$f\n}}; rm -f $f.new\n",
-            self.prelude()
-        )
+        self.script("authorize", &[&self.forced_command, dir])
     }
 }
 
@@ -471,5 +454,64 @@ impl EnableBackups {
             }
         }
         Ok(plan)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn backup_key_is_confined_once_and_revoked_without_touching_other_keys() {
+        let home = tempfile::tempdir().unwrap();
+        let sh = |script: String| {
+            run(Command::new("sh")
+                .args(["-c", &script])
+                .env("HOME", home.path()))
+            .unwrap();
+        };
+        let read = |path: &str| fs::read_to_string(home.path().join(path)).unwrap();
+        let keys = || {
+            Vec::from_iter(
+                read(".ssh/authorized_keys")
+                    .lines()
+                    .filter(|line| !line.is_empty())
+                    .map(str::to_owned),
+            )
+        };
+        let login = Login {
+            private_key: Vec::new(),
+            public_key: "ssh-ed25519 AAAA".into(),
+            host_keys: Vec::new(),
+            forced_command: "echo 'it' \"$1\" %s\n".into(),
+        };
+        let gate = format!(
+            ".ssh/ha-failover-backup-{:016x}",
+            fnv1a(b"ssh-ed25519 AAAA")
+        );
+        let (other, own) = (
+            "ssh-ed25519 BBBB ann",
+            "ssh-ed25519 AAAA ha-failover-backup",
+        );
+        fs::create_dir(home.path().join(".ssh")).unwrap();
+        let unconfined = format!("restrict {own}\n{other}");
+        fs::write(home.path().join(".ssh/authorized_keys"), unconfined).unwrap();
+
+        for dir in ["/a", "/b", "/a"] {
+            sh(login.authorize_script(dir));
+        }
+        assert_eq!(
+            keys(),
+            [other, &format!("restrict,command=\"sh {gate}\" {own}")]
+        );
+        assert_eq!(read(&gate), login.forced_command);
+        assert_eq!(read(&format!("{gate}.dirs")), "/a\n/b\n");
+
+        sh(login.revoke_script());
+        assert_eq!(keys(), [other]);
+        assert_eq!(fs::read_dir(home.path().join(".ssh")).unwrap().count(), 1);
     }
 }
