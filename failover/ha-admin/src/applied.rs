@@ -12,7 +12,8 @@ pub(crate) const DIRECTORY: &str = ".config";
 
 pub(crate) const RECORD: &str = "applied.json";
 
-/// A damaged record is replaced by the next change.
+/// Returns `None` also for a damaged record, so that `apply` can replace it. The planners learn of the damage from
+/// [`NodeConfig::is_record_damaged`](crate::protocol::NodeConfig::is_record_damaged).
 pub(crate) fn applied(state_dir: &Path) -> Result<Option<Applied>> {
     Ok(system::read(&state_dir.join(DIRECTORY).join(RECORD))?
         .and_then(|bytes| serde_json::from_slice(&bytes).ok()))

@@ -109,6 +109,9 @@ pub(crate) struct Inventory {
 pub(crate) struct NodeConfig {
     pub(crate) files: Files,
     pub(crate) applied: Option<Applied>,
+    /// The node has a record that cannot be parsed, so nothing shows whether `files` were edited.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_record_damaged: bool,
     /// The nodes that missed a change which this one has.
     pub(crate) behind: BTreeSet<String>,
 }

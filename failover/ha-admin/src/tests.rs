@@ -78,6 +78,7 @@ pub(crate) fn healthy() -> Survey {
             config: NodeConfig {
                 files: files.clone(),
                 applied,
+                is_record_damaged: false,
                 behind: [].into(),
             },
             inventory: Inventory {
@@ -352,6 +353,48 @@ fn files_left_by_an_interrupted_apply_do_not_count_as_a_local_edit() {
                 DIFFERS,
             ),
         ],
+    );
+}
+
+#[test]
+fn damaged_record_of_the_applied_configuration_does_not_hide_an_edit() {
+    fn damage(survey: &mut Survey) -> &mut Survey {
+        let config = &mut survey.nodes[1].config;
+        (config.applied, config.is_record_damaged) = (None, true);
+        survey
+    }
+    const REFUSED: &str = "refused: placement-differs b";
+    check(
+        |survey| Apply::default().plan_from(survey),
+        &[
+            (
+                |s| _ = damage(s).edit(1, "secret old", "secret edited"),
+                REFUSED,
+            ),
+            // With the same files on both nodes, it only writes a new record.
+            (|s| _ = damage(s), "commit-config@b"),
+        ],
+    );
+    let from_a = Apply {
+        from: Some("a".into()),
+    };
+    check(
+        |survey| from_a.plan_from(survey),
+        &[(|s| _ = damage(s).edit(1, "30s", "35s"), "commit-config@b")],
+    );
+}
+
+#[test]
+fn damaged_record_of_the_applied_configuration_refuses_other_changes() {
+    let mut survey = healthy();
+    let config = &mut survey.nodes[1].config;
+    (config.applied, config.is_record_damaged) = (None, true);
+    let mut remove = RemoveContainer::new("r0", "web");
+    remove.keep_data = true;
+    let outline = outline(remove.plan_from(&survey));
+    assert!(
+        outline.contains("refused: placement-differs b"),
+        "{outline}"
     );
 }
 

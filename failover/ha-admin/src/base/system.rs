@@ -59,14 +59,24 @@ pub(crate) fn remove(path: &Path) -> Result<()> {
 
 /// The sorted entries of a directory; none if it cannot be read.
 pub(crate) fn entries(dir: impl AsRef<Path>) -> Vec<PathBuf> {
-    let mut all: Vec<_> = fs::read_dir(dir)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path())
-        .collect();
+    list(dir).unwrap_or_default()
+}
+
+/// The sorted entries of a directory; none if it does not exist.
+pub(crate) fn list(dir: impl AsRef<Path>) -> Result<Vec<PathBuf>> {
+    let dir = dir.as_ref();
+    let listed = fs::read_dir(dir).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
+    let mut all: Vec<_> = match listed {
+        Err(e) if is_absent(&e) => Vec::new(),
+        listed => listed.context(format!("cannot list {}", dir.display()))?,
+    };
     all.sort();
-    all
+    Ok(all)
+}
+
+/// Whether an error proves that its path does not exist.
+pub(crate) fn is_absent(error: &std::io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
 pub(crate) fn file_name(path: &Path) -> &str {
@@ -111,5 +121,27 @@ fn output_of(name: &str, ran: std::io::Result<(Ran, Vec<u8>)>) -> Result<String>
         }
         Ended::Status(status) => Err(failed(format!("{name} failed ({status}): {}", ran.said))),
         _ => Err(failed(format!("{name} timed out: {}", ran.said))),
+    }
+}
+
+/// A path that even root cannot read, because it leads through a link to itself.
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests")]
+pub(crate) fn unreadable_path(dir: &Path) -> PathBuf {
+    std::os::unix::fs::symlink("loop", dir.join("loop")).unwrap();
+    dir.join("loop/file")
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn unreadable_directory_is_not_listed_as_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(list(dir.path().join("absent")).unwrap().is_empty());
+        assert!(list(unreadable_path(dir.path())).is_err());
+        assert_eq!(list(dir.path()).unwrap(), [dir.path().join("loop")]);
     }
 }

@@ -15,6 +15,7 @@ use ha_failover::{Cluster, Finding, Resource, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::base::error::Context;
+use crate::model::backup_settings::retention;
 use crate::model::container_tables::{container_tables, is_named};
 use crate::model::files::Files;
 use crate::model::named::{self, BACKUP_KEY, ETCD_CA_KEY, ETCD_CLIENT_KEY, NOTIFY};
@@ -204,9 +205,7 @@ pub fn records(placement: &Path, lxcpath: &Path) -> Result<BTreeMap<String, Reco
     let common = Record {
         configuration: configuration(&files)?,
         secrets: secrets(resource, has_monitoring),
-        retention: read(&named::backup_settings(&resource.name))
-            .ok()
-            .map(|it| crate::model::backup_settings::retention(&it)),
+        retention: retention_in(&named::backup_settings(&resource.name)),
         has_fencing: resource.fence != Fence::Operator,
         has_automatic: resource.automatic.is_some(),
         has_monitoring,
@@ -231,6 +230,15 @@ pub fn records(placement: &Path, lxcpath: &Path) -> Result<BTreeMap<String, Reco
         Ok(())
     })?;
     Ok(all)
+}
+
+/// What the settings file says is kept; `None` if there is no such file.
+fn retention_in(settings: &Path) -> Option<String> {
+    match crate::base::system::read(settings) {
+        Ok(bytes) => Some(retention(&named::NamedFile::private(bytes?).text())),
+        // Without any retention, a restored cluster would prune the target by the default policy.
+        Err(_) => Some(retention("")),
+    }
 }
 
 fn read(path: &Path) -> Result<String> {
@@ -282,4 +290,18 @@ fn secrets(resource: &Resource, has_monitoring: bool) -> Vec<String> {
         .into_iter()
         .chain(files.map(|it| it.display().to_string()))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn unreadable_backup_settings_are_recorded_as_keeping_everything() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(retention_in(&dir.path().join("absent")), None);
+        let recorded = retention_in(&crate::base::system::unreadable_path(dir.path()));
+        assert_eq!(recorded.as_deref(), Some("TARGET=\"--files\"\n"));
+    }
 }

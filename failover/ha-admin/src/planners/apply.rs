@@ -112,11 +112,12 @@ impl Apply {
 }
 
 /// Whether a node's files were edited. Without a record, only an edit that differs from what is in effect shows.
+/// With a damaged record, they may have been.
 fn is_edited(survey: &Survey, node: &NodeSurvey) -> bool {
     let config = &node.config;
     match &config.applied {
         Some(applied) => !applied.accounts_for(&config.files),
-        None => survey.shows_an_edit(node),
+        None => config.is_record_damaged || survey.shows_an_edit(node),
     }
 }
 
@@ -181,6 +182,9 @@ fn default_source(survey: &Survey) -> Result<&NodeSurvey, Box<Finding>> {
             is_edited(survey, other),
         ) {
             _ if is_kept => continue,
+            _ if other.config.is_record_damaged => format!(
+                "its files differ from those of {name}, and its record of the applied configuration is damaged"
+            ),
             // Without a record, the files of a node that is behind only look edited.
             _ if other.config.applied.is_none() && survey.ahead_of(other).is_some() => continue,
             (false, true) if other.config.is_pending() => {

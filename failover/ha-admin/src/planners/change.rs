@@ -129,6 +129,15 @@ impl<'s> Change<'s> {
         };
         for node in nodes() {
             let (config, applied) = (&node.config, node.config.applied.as_ref());
+            if config.is_record_damaged {
+                plan.finding(Finding::error(
+                    Code::PlacementDiffers,
+                    &node.name,
+                    "its record of the applied configuration is damaged, so its files may have an edit that was not applied",
+                    "run `failover apply` first, which writes a new record",
+                ));
+                continue;
+            }
             // The same edit on all nodes was distributed by hand.
             let is_alone =
                 || nodes().any(|other| !other.config.files.has_same_drbd_settings(&config.files));

@@ -14,7 +14,7 @@ use crate::protocol::AuxiliaryFile;
 
 /// Reads the credentials and /etc/ha-failover, except for this node's own ssh key.
 pub(super) fn read(local: &Local) -> Result<Vec<AuxiliaryFile>> {
-    let mut left = system::entries(Path::new(DEFAULT_PATH).with_file_name(""));
+    let mut left = system::list(Path::new(DEFAULT_PATH).with_file_name(""))?;
     left.extend(
         local
             .cluster()?
@@ -35,7 +35,7 @@ pub(super) fn read(local: &Local) -> Result<Vec<AuxiliaryFile>> {
                     content: file.content,
                 }));
             }
-            Some(_) if !path.is_symlink() => left.extend(system::entries(path)),
+            Some(_) if !path.is_symlink() => left.extend(system::list(path)?),
             _ => {}
         }
     }

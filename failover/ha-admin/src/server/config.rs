@@ -18,7 +18,7 @@ use crate::protocol::{Applied, NodeConfig, REPLACE_NODE};
 pub(super) fn files(local: &Local) -> Result<Files> {
     let drbd_conf = local.settings().drbd_conf;
     // The usual places count too, so that a broken configuration can be replaced.
-    let mut paths = system::entries(drbd_conf.with_file_name("drbd.d"));
+    let mut paths = system::list(drbd_conf.with_file_name("drbd.d"))?;
     paths.retain(|path| {
         path.is_file() && path.extension().is_some_and(|e| e == "res" || e == "conf")
     });
@@ -45,9 +45,11 @@ pub(super) fn pending_by(local: &Local) -> Option<String> {
 
 pub(super) fn read(local: &Local) -> Result<NodeConfig> {
     let state_dir = local.settings().state_dir;
+    let applied = applied(&state_dir)?;
     Ok(NodeConfig {
         files: files(local)?,
-        applied: applied(&state_dir)?,
+        is_record_damaged: applied.is_none() && state_dir.join(DIRECTORY).join(RECORD).exists(),
+        applied,
         behind: behind::nodes(&state_dir),
     })
 }

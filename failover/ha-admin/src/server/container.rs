@@ -106,7 +106,7 @@ pub(super) fn inspect(cluster: &Cluster, new: &CreateContainer) -> Result<Inspec
         &LxcPath::new(lxcpath).context("cannot open the lxcpath")?,
         &new.extra_config,
     ));
-    // It fails only without subordinate IDs, which the planner reports.
+    // The planner reports missing subordinate IDs, and the build reports unreadable defaults.
     if let Ok(config) = config::generate(new, ConfigFile::default()) {
         let usage = Usage::of(&lxcpath.join(name), &config);
         findings.extend(mounts_outside_store(

@@ -106,7 +106,7 @@ pub(super) fn examine(local: &Local, doctor: bool) -> Result<Examination> {
                 .map(|drill| (name.clone(), drill)),
         );
     }
-    for path in system::entries(BACKUP_DIR) {
+    for path in system::list(BACKUP_DIR)? {
         if let Some((name, file)) = system::file_name(&path)
             .strip_suffix(".conf")
             .zip(named::read_file(&path)?)

@@ -21,7 +21,11 @@ use crate::model::named::{
 const RECORD: &str = "common-files.json";
 
 pub(super) fn read_file(path: &Path) -> Result<Option<NamedFile>> {
-    let Some(meta) = path.metadata().ok().filter(|meta| meta.is_file()) else {
+    let meta = match path.metadata() {
+        Err(e) if system::is_absent(&e) || path.is_symlink() => None,
+        meta => Some(meta.context(format!("cannot read {}", path.display()))?),
+    };
+    let Some(meta) = meta.filter(|meta| meta.is_file()) else {
         let dangling = NamedFile {
             is_link: true,
             ..NamedFile::private("")
@@ -75,7 +79,7 @@ pub(super) fn read(local: &Local, mut paths: BTreeSet<PathBuf>) -> Result<NamedF
     let is_settings = |path: &PathBuf| {
         path.extension().is_some_and(|e| e == "conf") && !path.ends_with("example.conf")
     };
-    paths.extend(system::entries(BACKUP_DIR).into_iter().filter(is_settings));
+    paths.extend(system::list(BACKUP_DIR)?.into_iter().filter(is_settings));
     let contents = paths
         .into_iter()
         .filter(|path| path.is_absolute())
@@ -133,4 +137,24 @@ pub(super) fn record(local: &Local, versions: BTreeMap<PathBuf, Version>) -> Res
         json,
         Some(system::PRIVATE),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn unreadable_named_file_is_not_reported_as_absent() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(read_file(&dir.path().join("absent")).unwrap().is_none());
+        assert!(read_file(&system::unreadable_path(dir.path())).is_err());
+        // A node keeps its own version by a link, also by one that leads nowhere.
+        assert!(
+            read_file(&dir.path().join("loop"))
+                .unwrap()
+                .unwrap()
+                .is_link
+        );
+    }
 }

@@ -9,7 +9,7 @@ use ha_failover::placement::is_plain_name;
 
 use super::local::Local;
 use crate::base::error::{Context, failed};
-use crate::base::system::entries;
+use crate::base::system;
 
 /// The most files that a refusal names.
 const MOST_NAMED: usize = 10;
@@ -23,8 +23,10 @@ pub(super) fn contents(local: &Local, resource: &str) -> Result<Vec<String>> {
         .lxcpath
         .ancestors()
         .take_while(|dir| dir.starts_with(&store.mount));
-    let files = dirs
-        .flat_map(entries)
+    let listings = dirs.map(system::list).collect::<Result<Vec<_>>>()?;
+    let files = listings
+        .into_iter()
+        .flatten()
         .filter(|path| !own.contains(path) && !store.lxcpath.starts_with(path));
     let snapshots = ha_failover::node::snapshot_names(store)
         .into_iter()

@@ -7,7 +7,7 @@ use bounded_read::Limit;
 use ha_failover::{Code, Finding, Result};
 use lxc_rs::{ConfigFile, LxcPath};
 
-use crate::base::error::failed;
+use crate::base::error::{Context, failed};
 use crate::model::blueprint::{ContainerNetwork, ContainerSource, CreateContainer};
 
 const COMMON: &str = "/usr/share/lxc/config/common.conf";
@@ -18,14 +18,21 @@ const DEFAULT_FIRST_ID: u32 = 1_000_000;
 /// Keys that are not taken from the host's defaults or from a template.
 const REPLACED: [&str; 3] = ["lxc.net", "lxc.idmap", "lxc.start.auto"];
 
+/// The host's defaults may confine its containers, so only a file that does not exist counts as empty.
+fn read_defaults(path: &Path) -> Result<ConfigFile> {
+    match path.try_exists() {
+        Ok(false) => Ok(ConfigFile::default()),
+        _ => ConfigFile::read(path).context("cannot read the defaults for new containers"),
+    }
+}
+
 /// Combines the host's defaults, what liblxc or the template has `written`, and the options.
 pub(super) fn generate(new: &CreateContainer, written: ConfigFile) -> Result<ConfigFile> {
     let defaults = lxc_rs::global_config_item("lxc.default_config")
         .ok()
         .flatten();
-    let defaults = defaults
-        .and_then(|path| ConfigFile::read(path).ok())
-        .unwrap_or_default();
+    let defaults = defaults.map(|path| read_defaults(Path::new(&path)));
+    let defaults = defaults.transpose()?.unwrap_or_default();
     let mut text = new.signature();
     // Comments are dropped, because liblxc repeats the template's arguments in them.
     for (file, item) in [&defaults, &written]
@@ -180,5 +187,24 @@ fn root_range(line: &str) -> Option<u32> {
             first.parse().ok().filter(|first| *first > 0)
         }
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn unreadable_lxc_defaults_are_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(
+            read_defaults(&dir.path().join("absent"))
+                .unwrap()
+                .items()
+                .count(),
+            0
+        );
+        assert!(read_defaults(&crate::base::system::unreadable_path(dir.path())).is_err());
     }
 }
