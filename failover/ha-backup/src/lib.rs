@@ -51,7 +51,6 @@ mod status;
 mod survey;
 mod target;
 mod test_record;
-mod transport;
 mod verify;
 
 pub use backups::Backups;

@@ -14,14 +14,13 @@ use btrfs_ops::retention::Schedule;
 use btrfs_ops::{SendOptions, Subvolume};
 use jiff::SignedDuration;
 use node_ops::mask::{self, Redactor};
-use node_ops::shown;
+use node_ops::{shown, transport};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::catalogue::Entry;
 use crate::decision::PruneDecision;
 use crate::error::{Error, Result, ensure, error};
-use crate::transport::Connection;
 
 const STALL_DEADLINE: Duration = Duration::from_secs(15 * 60);
 /// The command of `backup` that releases up to 0.2.1 lack.
@@ -116,9 +115,8 @@ impl Remote {
     }
 
     /// Returns `None` if the directory does not exist.
-    fn query<T: DeserializeOwned>(&self, verb: &str, command: Command) -> Result<Option<T>> {
-        let output = Connection::open(command, self.stall_deadline)
-            .and_then(|(connection, output)| connection.finish(&output))
+    fn query<T: DeserializeOwned>(&self, verb: &str, mut command: Command) -> Result<Option<T>> {
+        let (output, ()) = transport::run(&mut command, self.stall_deadline, |_| ())
             .map_err(|e| self.cannot_run(e))?;
         // A report about damaged entries is valid, although its exit status is 1.
         if matches!(output.status.code(), Some(0 | 1))
@@ -155,14 +153,13 @@ impl Remote {
             name,
             "--into",
         ];
-        let command = self.command(&arguments, &[into.as_ref()]);
-        let (mut pipe, output) =
-            Connection::open(command, self.stall_deadline).map_err(|e| self.cannot_run(e))?;
-        let sent = pipe
-            .write_all(config)
-            .map_err(|e| error!(Remote, "cannot write to `{self} receive`").caused_by(e))
-            .and_then(|()| Ok(snapshot.send(options)?.copy_to(&mut pipe)?));
-        let output = pipe.finish(&output).map_err(|e| self.cannot_run(e))?;
+        let mut command = self.command(&arguments, &[into.as_ref()]);
+        let (output, sent) = transport::run(&mut command, self.stall_deadline, |pipe| {
+            pipe.write_all(config)
+                .map_err(|e| error!(Remote, "cannot write to `{self} receive`").caused_by(e))
+                .and_then(|()| Ok(snapshot.send(options)?.copy_to(pipe)?))
+        })
+        .map_err(|e| self.cannot_run(e))?;
         // The receiver's error says more than a broken pipe does.
         if !output.status.success() {
             return Err(self.failed("receive", output.status, &output.stderr));

@@ -9,17 +9,17 @@
 //! - After a failure the server prints the reason to standard error, and exits.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bounded_read::Limit;
 use node_ops::shown;
+use node_ops::transport::Dialogue;
 
 use crate::error::{Error, Result, ensure, error};
 use crate::remote::Remote;
-use crate::transport::Dialogue;
 
 /// How a server is started.
 pub(crate) trait Server {
@@ -45,7 +45,7 @@ impl SharedSession {
         work: impl FnOnce(&mut Session) -> Result<T>,
     ) -> Result<T> {
         let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let open = slot.take_if(|session| session.pipe.get_mut().is_running());
+        let open = slot.take_if(|session| session.pipe.connection().is_running());
         let mut session = match open {
             Some(session) => session,
             None => Session::open(server)?,
@@ -61,7 +61,7 @@ impl SharedSession {
 }
 
 pub(crate) struct Session {
-    pipe: BufReader<Dialogue>,
+    pipe: Dialogue,
     token: String,
 }
 
@@ -75,12 +75,12 @@ enum Reply {
 impl Session {
     fn open<S: Server>(server: &S) -> Result<Self> {
         let remote = server.remote();
-        let dialogue = Dialogue::open(server.command(), remote.stall_deadline)
+        let dialogue = Dialogue::open(&mut server.command(), remote.stall_deadline)
             .map_err(|e| remote.cannot_run(e))?;
         // Each new state gets random keys.
         let random = || RandomState::new().build_hasher().finish();
         let mut session = Self {
-            pipe: BufReader::with_capacity(64 << 10, dialogue),
+            pipe: dialogue,
             token: format!("{:016x}{:016x}", random(), random()),
         };
         let preamble = server.preamble(&session.token);
@@ -91,12 +91,14 @@ impl Session {
     }
 
     /// Ends the session. The reason why a server has exited says more than a broken pipe does.
-    fn explain<S: Server>(self, server: &S, error: Error) -> Error {
+    fn explain<S: Server>(mut self, server: &S, error: Error) -> Error {
+        if !self.pipe.has_failed() {
+            return error;
+        }
         let remote = server.remote();
-        match self.pipe.into_inner().failure() {
-            None => error,
-            Some(Err(cause)) => remote.cannot_run(cause),
-            Some(Ok((status, message))) => remote.failed(S::VERB, status, &message),
+        match self.pipe.close(remote.stall_deadline) {
+            Ok(status) => remote.failed(S::VERB, status, &self.pipe.connection().final_stderr()),
+            Err(cause) => remote.cannot_run(cause),
         }
     }
 
@@ -113,7 +115,7 @@ impl Session {
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        self.pipe.get_mut().write_all(bytes).map_err(broken)
+        self.pipe.write_all(bytes).map_err(broken)
     }
 
     /// Reads a reply, and returns the output before it; `None` if the path does not exist.
@@ -127,9 +129,9 @@ impl Session {
 
     /// Like [`output`](Self::output), for a request that takes up to `time` without any sign of life.
     pub(crate) fn slow_output(&mut self, time: Duration) -> Result<Option<Vec<u8>>> {
-        self.pipe.get_mut().allowance = time;
+        self.pipe.allowance = time;
         let output = self.output();
-        self.pipe.get_mut().allowance = Duration::ZERO;
+        self.pipe.allowance = Duration::ZERO;
         output
     }
 

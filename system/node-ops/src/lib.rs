@@ -34,8 +34,7 @@
 //! # What this crate does not do
 //!
 //! It makes no decisions: the caller decides which mount to unmount first,
-//! which process to stop, and how long to wait. Clock and ssh are not included
-//! yet.
+//! which process to stop, and how long to wait.
 
 pub mod arp;
 mod error;
@@ -62,6 +61,7 @@ mod shown;
 mod sys;
 #[cfg(feature = "serde")]
 mod text;
+pub mod transport;
 pub mod watchdog;
 
 pub use error::{Error, ErrorKind, Result};

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::process::Child;
+use std::io::{self, BufReader};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use bounded_read::Limit;
+use node_ops::transport::Connection;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -22,7 +23,7 @@ use crate::event::{EventBody, EventRecord};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How much of the error output of `ssh` and of the program behind it is kept.
-const MAX_STDERR_BYTES: u64 = 4096;
+const STDERR_LIMIT: Limit = Limit::new("the error output of ssh", 4096);
 
 /// How long a program may take to exit after its connection was closed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,18 +37,14 @@ pub struct Session {
     resource: Option<String>,
     lines: Receiver<Value>,
     routes: Arc<Mutex<Routes>>,
+    /// Sessions may share the connection; it ends with the last of them.
     connection: Arc<Connection>,
+    /// Why the peer's replies are no longer read.
+    read_error: Arc<OnceLock<io::Error>>,
     /// How far the peer's clock was ahead at the handshake, in seconds; 0 if unknown.
     pub(crate) ahead: i64,
     /// See [`Hello::confirmation`].
     pub(crate) has_confirmation: bool,
-}
-
-/// The sending half of a connection. Sessions may share it; it ends with the last of them.
-struct Connection {
-    to: Mutex<Box<dyn Write + Send>>,
-    stderr: Arc<Mutex<String>>,
-    program: Mutex<Option<Child>>,
 }
 
 /// Where received lines go: those about a resource to its own session, if it has one. Empty once the connection has
@@ -81,19 +78,19 @@ impl Session {
         guest: Option<(String, String)>,
     ) -> Result<Self> {
         let line = peer.connect()?;
+        let stderr = line.complaints.unwrap_or_else(|| Box::new(io::empty()));
+        let connection =
+            Connection::new(line.program, line.to, stderr, STDERR_LIMIT).map_err(|e| {
+                Error::new(ErrorKind::Peer, format!("{}: cannot connect", peer.node())).caused_by(e)
+            })?;
         let (sender, lines) = mpsc::channel();
         let routes = Arc::new(Mutex::new(Routes::from([(None, sender)])));
         let mut from = BufReader::new(line.from);
         let to = Arc::clone(&routes);
-        let stderr: Arc<Mutex<String>> = Arc::default();
-        let diagnostics = Arc::downgrade(&stderr);
+        let read_error = Arc::new(OnceLock::new());
+        let failure = Arc::clone(&read_error);
         thread::spawn(move || {
-            let report = |error: &std::io::Error| {
-                if let Some(diagnostics) = diagnostics.upgrade() {
-                    *lock(&diagnostics) = format!("its reply is {error}");
-                }
-            };
-            while let Ok(Some(value)) = read_line(&mut from).inspect_err(report) {
+            while let Ok(Some(value)) = read_line(&mut from).map_err(|e| failure.set(e)) {
                 let of = Header::of(&value).resource;
                 let routes = lock(&to);
                 // The receiver may have gone.
@@ -103,19 +100,6 @@ impl Session {
             }
             lock(&to).clear();
         });
-        if let Some(output) = line.complaints {
-            let stderr = Arc::clone(&stderr);
-            thread::spawn(move || {
-                let lines = BufReader::new(output.take(MAX_STDERR_BYTES)).lines();
-                for text in lines.map_while(|l| l.ok()) {
-                    let mut all = lock(&stderr);
-                    if !all.is_empty() {
-                        all.push_str("; ");
-                    }
-                    all.push_str(text.trim());
-                }
-            });
-        }
         let mut session = Session {
             node: peer.node().to_owned(),
             resource: None,
@@ -123,15 +107,12 @@ impl Session {
             routes,
             ahead: 0,
             has_confirmation: false,
-            connection: Arc::new(Connection {
-                to: Mutex::new(line.to),
-                stderr,
-                program: Mutex::new(line.program),
-            }),
+            connection: Arc::new(connection),
+            read_error,
         };
         let mut ours = Hello::of("");
         ours.guest = guest;
-        session.connection.send(&ours);
+        send_line(&session.connection, &ours);
         let hello = session.next(HANDSHAKE_TIMEOUT)?.ok_or_else(|| {
             session.error(format!(
                 "{}: no reply within {} s",
@@ -166,6 +147,7 @@ impl Session {
             lines,
             routes: Arc::clone(&self.routes),
             connection: Arc::clone(&self.connection),
+            read_error: Arc::clone(&self.read_error),
             ahead: self.ahead,
             has_confirmation: self.has_confirmation,
         }
@@ -173,7 +155,7 @@ impl Session {
 
     /// Sends a request. The previous one must have received its `end`.
     pub(crate) fn send(&mut self, request: &PeerRequest) {
-        self.connection.send(request);
+        send_line(&self.connection, request);
     }
 
     /// The next line; `None` if there was none within this time.
@@ -186,8 +168,9 @@ impl Session {
             Ok(value) => Ok(Some(value)),
             Err(RecvTimeoutError::Timeout) => Ok(None),
             Err(RecvTimeoutError::Disconnected) => {
-                self.close();
-                let output = lock(&self.connection.stderr).clone();
+                // The program on the other side waits for more requests until its input is closed.
+                let _ = self.connection.close(EXIT_TIMEOUT);
+                let output = self.diagnostics(&self.connection.final_stderr());
                 let why = if output.is_empty() {
                     String::new()
                 } else {
@@ -203,28 +186,17 @@ impl Session {
         let (connection, resource) = (Arc::downgrade(&self.connection), self.resource.clone());
         move || {
             if let Some(connection) = connection.upgrade() {
-                connection.send(&PeerRequest::Interrupt { resource });
+                send_line(&connection, &PeerRequest::Interrupt { resource });
             }
         }
     }
 
-    /// Ends the connection, so that all of its error output can be read.
-    fn close(&self) {
-        // The program on the other side waits for more questions until this is closed.
-        *lock(&self.connection.to) = Box::new(std::io::sink());
-        let started = Instant::now();
-        if let Some(program) = &mut *lock(&self.connection.program) {
-            while started.elapsed() < EXIT_TIMEOUT && matches!(program.try_wait(), Ok(None)) {
-                thread::sleep(Duration::from_millis(20));
-            }
-            let _ = program.kill();
-            let _ = program.wait();
-        }
-        // The thread that reads it has the other reference. A process that ssh has left behind may keep it from ending.
-        let ended = Instant::now();
-        while Arc::strong_count(&self.connection.stderr) > 1 && ended.elapsed() < EXIT_TIMEOUT {
-            thread::sleep(Duration::from_millis(5));
-        }
+    /// Joins the read error and the transport's error output into one line.
+    fn diagnostics(&self, stderr: &[u8]) -> String {
+        let read_error = self.read_error.get().map(|e| format!("its reply is {e}"));
+        let stderr = String::from_utf8_lossy(stderr);
+        let lines = stderr.trim_start().lines().map(str::trim);
+        Vec::from_iter(read_error.as_deref().into_iter().chain(lines)).join("; ")
     }
 
     fn remote_error(&self, line: &Value) -> Error {
@@ -240,7 +212,7 @@ impl Session {
     }
 
     fn error(&self, what: String) -> Error {
-        let remedy = connection_hint(&self.node, &lock(&self.connection.stderr));
+        let remedy = connection_hint(&self.node, &self.diagnostics(&self.connection.stderr()));
         Error::new(ErrorKind::Peer, what).remedy(remedy)
     }
 
@@ -287,23 +259,10 @@ impl Session {
     }
 }
 
-impl Connection {
-    fn send(&self, value: &impl Serialize) {
-        let line = serde_json::to_string(value).expect("own types always serialize");
-        // A closed connection is noticed when the answer is read.
-        let mut to = lock(&self.to);
-        let _ = writeln!(to, "{line}").and_then(|()| to.flush());
-    }
-}
-
-impl Drop for Connection {
-    /// Ends the connection. Operations on the other node continue.
-    fn drop(&mut self) {
-        if let Some(program) = &mut *lock(&self.program) {
-            let _ = program.kill();
-            let _ = program.wait();
-        }
-    }
+fn send_line(connection: &Connection, value: &impl Serialize) {
+    let line = serde_json::to_string(value).expect("own types always serialize") + "\n";
+    // A closed connection is noticed when the answer is read.
+    let _ = connection.send(line.as_bytes());
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The default transport: the system's `ssh`.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use super::transport::{Line, Peer};
@@ -90,20 +90,16 @@ impl Peer for Ssh {
     fn connect(&self) -> Result<Line> {
         let mut command = Self::command(&self.node, &self.target);
         command.args([&self.program, COMMAND[1]]);
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        let mut program = command.spawn().map_err(|e| {
-            Error::new(ErrorKind::Peer, format!("{}: ssh cannot be run", self.node))
-                .caused_by(e)
-                .remedy("install openssh-client, or run the command on that node")
-        })?;
-        let missing = || Error::new(ErrorKind::Peer, "ssh has no pipes");
+        let (program, stdin, stdout, stderr) =
+            node_ops::transport::spawn(&mut command).map_err(|e| {
+                Error::new(ErrorKind::Peer, format!("{}: ssh cannot be run", self.node))
+                    .caused_by(e)
+                    .remedy("install openssh-client, or run the command on that node")
+            })?;
         Ok(Line {
-            from: Box::new(program.stdout.take().ok_or_else(missing)?),
-            to: Box::new(program.stdin.take().ok_or_else(missing)?),
-            complaints: program.stderr.take().map(|e| Box::new(e) as _),
+            from: Box::new(stdout),
+            to: Box::new(stdin),
+            complaints: Some(Box::new(stderr)),
             program: Some(program),
         })
     }
