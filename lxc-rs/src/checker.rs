@@ -16,8 +16,7 @@ use crate::error::ErrorKind;
 use crate::error::Result;
 use crate::include::{MAX_DEPTH, MAX_INCLUDES, Step, walk};
 use crate::keys::{
-    FACILITIES, FAMILIES, KEYS, NAMESPACES, NET, RECORDED, by_table, distance, is_part_of,
-    network_part,
+    FACILITIES, FAMILIES, KEYS, NAMESPACES, NET, RECORDED, by_table, is_part_of, network_part,
 };
 use crate::legacy::{Legacy, New, Numbers, PARTS, is_removed, renamed};
 use crate::path::{self, LxcPath};
@@ -387,7 +386,7 @@ fn nearest(key: &str, known: &[String]) -> Option<String> {
     }
     let (distance, best) = candidates
         .into_iter()
-        .map(|candidate| (distance(key, &candidate), candidate))
+        .map(|candidate| (strsim::levenshtein(key, &candidate), candidate))
         .min()?;
     (distance <= 2 + key.len() / 10).then_some(best)
 }

@@ -69,14 +69,9 @@ impl Container {
 
 /// Distinguishes a refusal from a missing program.
 fn needs_criu(mut error: Error) -> Error {
-    if error.kind() == ErrorKind::Refused && !has_criu() {
+    if error.kind() == ErrorKind::Refused && which::which("criu").is_err() {
         error.add_detail("the program criu is not installed");
         return error.with_kind(ErrorKind::Unsupported).with_effect(false);
     }
     error
-}
-
-fn has_criu() -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|dir| dir.join("criu").is_file())
 }

@@ -195,18 +195,3 @@ pub(crate) fn network_part(text: &str) -> Option<&str> {
         .filter(|number| *number < i32::MAX.cast_unsigned());
     number.filter(|_| digits).map(|_| part)
 }
-
-/// Edit distance: the number of letters to insert, delete or replace.
-pub(crate) fn distance(one: &str, other: &str) -> usize {
-    let other: Vec<char> = other.chars().collect();
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (index, letter) in one.chars().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], index + 1);
-        for column in 0..other.len() {
-            let replaced = diagonal + usize::from(other[column] != letter);
-            diagonal = row[column + 1];
-            row[column + 1] = replaced.min(diagonal + 1).min(row[column] + 1);
-        }
-    }
-    row.last().copied().unwrap_or(0)
-}

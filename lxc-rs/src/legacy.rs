@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::config_file::ConfigFile;
-use crate::keys::{NET, distance, is_part_of};
+use crate::keys::{NET, is_part_of};
 
 /// Keys before 3.0 and their replacements, from the upgrade notes.
 /// `lxc.network` exists with and without a number and is handled separately.
@@ -69,7 +69,8 @@ impl<'a> Legacy<'a> {
     pub(crate) fn parse(key: &'a str) -> Option<Self> {
         let rest = key.strip_prefix("lxc.")?;
         let (section, part) = rest.split_once('.').unwrap_or((rest, ""));
-        let meant = section == "network" || (!part.is_empty() && distance(section, "network") <= 2);
+        let meant = section == "network"
+            || (!part.is_empty() && strsim::levenshtein(section, "network") <= 2);
         if !meant {
             return None;
         }

@@ -298,7 +298,7 @@ fn read(file: &Path) -> io::Result<Vec<u8>> {
     }
 }
 
-/// FNV-1a, 64 bits.
+/// FNV-1a, 64 bits. The helper program includes this file, and is built without crates.
 pub(crate) fn fnv(bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)

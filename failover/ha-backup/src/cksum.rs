@@ -2,48 +2,36 @@
 
 use std::io::{self, Write};
 
-const POLYNOMIAL: u32 = 0x04c1_1db7;
+use crc::{CRC_32_CKSUM, Crc, Digest};
 
-const TABLE: [u32; 256] = {
-    let mut table = [0; 256];
-    let mut byte = 0;
-    while byte < table.len() {
-        let (mut crc, mut bit) = ((byte as u32) << 24, 0);
-        while bit < 8 {
-            crc = (crc << 1) ^ ((crc >> 31) * POLYNOMIAL);
-            bit += 1;
-        }
-        table[byte] = crc;
-        byte += 1;
-    }
-    table
-};
+static CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_CKSUM);
 
 /// The checksum of the bytes that were written to it.
-#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cksum {
-    crc: u32,
+    crc: Digest<'static, u32>,
     bytes: u64,
 }
 
 impl Cksum {
+    pub(crate) fn new() -> Self {
+        let crc = CRC.digest();
+        Self { crc, bytes: 0 }
+    }
+
     pub(crate) fn update(&mut self, bytes: &[u8]) {
-        self.crc = bytes.iter().copied().fold(self.crc, step);
+        self.crc.update(bytes);
         self.bytes += bytes.len() as u64;
     }
 
-    pub(crate) fn bytes(self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The two numbers that `cksum` prints.
-    pub(crate) fn printed(self) -> [u64; 2] {
-        let (mut crc, mut length) = (self.crc, self.bytes);
-        while length > 0 {
-            crc = step(crc, length.to_le_bytes()[0]);
-            length >>= 8;
-        }
-        [u64::from(!crc), self.bytes]
+    /// The two numbers that `cksum` prints. Its checksum also covers the length, in as few bytes as possible.
+    pub(crate) fn printed(&self) -> [u64; 2] {
+        let mut crc = self.crc.clone();
+        crc.update(&self.bytes.to_le_bytes()[..8 - self.bytes.leading_zeros() as usize / 8]);
+        [crc.finalize().into(), self.bytes]
     }
 }
 
@@ -58,19 +46,17 @@ impl Write for Cksum {
     }
 }
 
-fn step(crc: u32, byte: u8) -> u32 {
-    (crc << 8) ^ TABLE[usize::from((crc >> 24) as u8 ^ byte)]
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn checksum_matches_known_values_of_posix_cksum() {
-        let mut sum = Cksum::default();
+        let mut sum = Cksum::new();
         assert_eq!(sum.printed(), [4_294_967_295, 0]);
         sum.update(b"123456789");
         assert_eq!(sum.printed(), [930_766_865, 9]);
+        sum.update(&vec![0; 65_527]);
+        assert_eq!(sum.printed(), [1_490_170_128, 65_536]);
     }
 }

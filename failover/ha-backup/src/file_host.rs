@@ -291,7 +291,7 @@ impl<'a> Upload<'a> {
             session,
             path,
             pending: Vec::new(),
-            sum: Cksum::default(),
+            sum: Cksum::new(),
         })
     }
 
@@ -334,7 +334,7 @@ impl<'a> Upload<'a> {
             return Ok(numbers.collect());
         }
         // The host has no cksum.
-        let mut sum = Cksum::default();
+        let mut sum = Cksum::new();
         self.session.request("reread", 0, "")?;
         self.session.data(|data| {
             io::copy(data, &mut sum)

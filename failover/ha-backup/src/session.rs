@@ -8,7 +8,6 @@
 //!   bytes and another reply.
 //! - After a failure the server prints the reason to standard error, and exits.
 
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{self, Read, Write};
 use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -77,11 +76,11 @@ impl Session {
         let remote = server.remote();
         let dialogue = Dialogue::open(&mut server.command(), remote.stall_deadline)
             .map_err(|e| remote.cannot_run(e))?;
-        // Each new state gets random keys.
-        let random = || RandomState::new().build_hasher().finish();
+        let mut random = [0; 16];
+        getrandom::fill(&mut random).map_err(|e| remote.cannot_run(e.into()))?;
         let mut session = Self {
             pipe: dialogue,
-            token: format!("{:016x}{:016x}", random(), random()),
+            token: format!("{:032x}", u128::from_ne_bytes(random)),
         };
         let preamble = server.preamble(&session.token);
         match session.write(&preamble).and_then(|()| session.output()) {

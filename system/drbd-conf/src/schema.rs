@@ -538,25 +538,10 @@ pub(crate) fn similar(section: Section, name: &str) -> Option<&'static str> {
     SPECS
         .iter()
         .filter(|s| s.section == section)
-        .map(|s| (distance(s.name, name), s.name))
+        .map(|s| (strsim::levenshtein(s.name, name), s.name))
         .min()
         .filter(|(d, best)| *d <= 2.max(best.len() / 4))
         .map(|(_, best)| best)
-}
-
-/// Edit distance: the number of characters to insert, delete or change.
-pub(crate) fn distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.bytes().enumerate() {
-            let cost = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = cost.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
 }
 
 /// Reads a number with an optional suffix, in the unit given. `None`: not a number, or too large.

@@ -147,7 +147,7 @@ fn masked(text: &str, line: Range<usize>, secrets: &[Range<usize>]) -> String {
 /// Whether a word is `shared-secret`, or a likely misspelling of it.
 pub(crate) fn is_secret_keyword(word: &str) -> bool {
     (11..=15).contains(&word.len())
-        && crate::schema::distance(&word.to_ascii_lowercase(), "shared-secret") <= 2
+        && strsim::levenshtein(&word.to_ascii_lowercase(), "shared-secret") <= 2
 }
 
 /// Finds the byte ranges of the values of `shared-secret` in a text, with their quotes, in ascending order.

@@ -657,10 +657,8 @@ fn zero_edges(file: &mut File, size: u64) -> std::io::Result<()> {
 }
 
 fn random<const N: usize>() -> Result<[u8; N]> {
-    let path = Path::new("/dev/urandom");
     let mut bytes = [0; N];
-    let read = File::open(path).and_then(|mut f| f.read_exact(&mut bytes));
-    read.map_err(Error::path(OP, path))?;
+    getrandom::fill(&mut bytes).map_err(|e| Error::io(OP, "random bytes", e.into()))?;
     Ok(bytes)
 }
 

@@ -5,6 +5,7 @@
 //! of the full form.
 
 use std::collections::BTreeSet;
+use std::hash::Hasher;
 
 use serde_json::{Value, json};
 
@@ -109,11 +110,9 @@ pub(crate) fn digest_of(canonical: &Value) -> String {
 
 /// The 64-bit FNV-1a hash, which is the same in every release.
 pub(crate) fn fnv1a(text: &str) -> u64 {
-    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-    for byte in text.bytes() {
-        hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    }
-    hash
+    let mut hasher = fnv::FnvHasher::default();
+    hasher.write(text.as_bytes());
+    hasher.finish()
 }
 
 /// Lists the differences of two canonical forms, as `key: ours here, theirs there`. Secrets are not
@@ -213,5 +212,16 @@ fn described(value: &Value) -> String {
         Value::Array(items) if items.is_empty() => "empty".to_owned(),
         Value::Array(items) => items.iter().map(described).collect::<Vec<_>>().join(" "),
         scalar => scalar.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digest_has_the_value_that_released_nodes_compute() {
+        let canonical = serde_json::json!({"name": "caf\u{e9}"});
+        assert_eq!(digest_of(&canonical), "1a4efd6703d5e166");
     }
 }

@@ -409,13 +409,7 @@ fn node_ids(r: &mut Resource, explicit: usize, sources: &Sources) {
 
 /// CRC-32C as drbdadm uses it here, without the usual inversion.
 fn crc32c(bytes: &[u8]) -> u32 {
-    let step = |crc: u32, byte: &u8| {
-        let crc = crc ^ u32::from(*byte);
-        (0..8).fold(crc, |c, _| {
-            (c >> 1) ^ (0x82f6_3b78 & (c & 1).wrapping_neg())
-        })
-    };
-    bytes.iter().fold(0x1a65_6f21, step)
+    !crc32c::crc32c_append(!0x1a65_6f21, bytes)
 }
 
 /// All volumes on all hosts, by resource.
@@ -501,4 +495,12 @@ fn incomplete(host: &Host) -> Vec<Problem> {
             Problem::error(span, "missing-statement", text)
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn address_hash_that_orders_node_ids_keeps_its_value() {
+        assert_eq!(super::crc32c(b"10.0.0.1:7788"), 0x0eb1_577a);
+    }
 }

@@ -1,8 +1,7 @@
 //! Changes of a replica's data generations that DRBD has no request for, so that its next handshake reports a split brain.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::Read;
+use std::fs;
 use std::time::Duration;
 
 use drbd_md::{Flags, Generations, Target, Uuid};
@@ -76,12 +75,10 @@ impl Node {
         }
         // Without a common ancestor, DRBD may call the data unrelated, and then refuses a resync as well.
         let ancestors: BTreeMap<u16, u64> = read_json(&path).ok().flatten().unwrap_or_default();
-        let mut random = [0; 8];
-        File::open("/dev/urandom")
-            .and_then(|mut file| file.read_exact(&mut random))
-            .map_err(|e| failed(format!("cannot read /dev/urandom: {e}")))?;
+        let random =
+            getrandom::u64().map_err(|e| failed(format!("cannot get random bytes: {e}")))?;
         // The lowest bit marks a Primary.
-        let own = Uuid(u64::from_ne_bytes(random) & !1);
+        let own = Uuid(random & !1);
         let done = self.change_detached(seen, deadline, |volume, target| {
             let ancestor = ancestors.get(&volume).copied().map(Uuid);
             branch_off(target, ancestor, own)

@@ -57,18 +57,7 @@ pub(super) fn is_absolute_path(word: &str) -> bool {
 /// Whether a word is a known one with a typing error at most.
 pub(super) fn resembles(word: &str, known: &str) -> bool {
     let allowed = if known.len() < 6 { 1 } else { 2 };
-    word.len().abs_diff(known.len()) <= allowed && distance(word, known) <= allowed
-}
-
-fn distance(one: &str, other: &str) -> usize {
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (i, x) in one.bytes().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
-        for (j, y) in other.bytes().enumerate() {
-            let replaced = diagonal + usize::from(!x.eq_ignore_ascii_case(&y));
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[other.len()]
+    let bytes = |text: &str| text.as_bytes().to_ascii_lowercase();
+    word.len().abs_diff(known.len()) <= allowed
+        && strsim::generic_levenshtein(&bytes(word), &bytes(known)) <= allowed
 }
