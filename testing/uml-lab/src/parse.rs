@@ -6,19 +6,13 @@ use crate::error::{Error, ErrorKind, Result};
 
 /// Reads a size like `256M`.
 pub(crate) fn parse_size(text: &str) -> Result<u64> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let shift = match &text[digits.len()..] {
-        "" => Some(0),
-        "K" | "k" => Some(10),
-        "M" | "m" => Some(20),
-        "G" | "g" => Some(30),
-        "T" | "t" => Some(40),
-        _ => None,
-    };
-    let number = digits.parse::<u64>().ok().filter(|number| *number > 0);
-    number
-        .zip(shift)
-        .and_then(|(number, shift)| number.checked_mul(1 << shift))
+    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
+    let bytes = parse_size::Config::new()
+        .with_binary()
+        .parse_size(text)
+        .ok();
+    bytes
+        .filter(|bytes| *bytes > 0 && unit.len() <= 1 && "KkMmGgTt".contains(unit))
         .filter(|bytes| bytes % 512 == 0 && *bytes <= i64::MAX.unsigned_abs())
         .ok_or_else(|| {
             Error::new(ErrorKind::Invalid, format!("size {text:?}"))

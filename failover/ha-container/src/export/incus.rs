@@ -149,25 +149,7 @@ fn is_true(value: &str) -> bool {
 
 /// A size such as `512MB` or `2GiB`.
 fn bytes(value: &str) -> Option<u64> {
-    let (number, unit) = value.split_at(
-        value
-            .find(|c: char| !c.is_ascii_digit())
-            .unwrap_or(value.len()),
-    );
-    let unit = unit.trim().to_ascii_uppercase();
-    let (prefix, base) = match unit.strip_suffix("IB") {
-        Some(prefix) => (prefix, 1024_u64),
-        None => (unit.trim_end_matches('B'), 1000),
-    };
-    let power = (0..)
-        .zip(["", "K", "M", "G", "T"])
-        .find(|(_, it)| *it == prefix)?
-        .0;
-    number
-        .parse::<u64>()
-        .ok()?
-        .checked_mul(base.pow(power))
-        .filter(|it| *it > 0)
+    parse_size::parse_size(value).ok().filter(|it| *it > 0)
 }
 
 #[cfg(test)]

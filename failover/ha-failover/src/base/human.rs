@@ -12,15 +12,8 @@ use std::time::Duration;
 /// Formats a size in bytes: `512 B`, `128 KiB`, `1.1 GiB`.
 #[must_use]
 pub fn bytes(bytes: u64) -> String {
-    let (mut value, mut unit) = (bytes as f64, "B");
-    for larger in ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"] {
-        // Anything above this would be rounded to 1024.
-        if value < 1023.95 {
-            break;
-        }
-        (value, unit) = (value / 1024.0, larger);
-    }
-    with_unit(value, unit)
+    let size = bytesize::ByteSize(bytes).display().iec();
+    format!("{size:.1}").replace(".0 ", " ")
 }
 
 /// Formats a size given in KiB, like [`bytes`].
@@ -37,7 +30,7 @@ pub fn duration(duration: Duration) -> String {
         .as_secs();
     let (major, major_unit, minor, minor_unit) = match (duration.as_millis(), seconds) {
         (ms @ 1..1000, _) => return format!("{ms} ms"),
-        (_, ..60) => return with_unit(duration.as_secs_f64(), "s"),
+        (_, ..60) => return format!("{:.1} s", duration.as_secs_f64()).replace(".0 ", " "),
         (_, 60..3600) => (seconds / 60, "min", seconds % 60, "s"),
         (_, 3600..86_400) => (seconds / 3600, "h", seconds / 60 % 60, "min"),
         _ => (seconds / 86_400, "d", seconds / 3600 % 24, "h"),
@@ -58,11 +51,6 @@ pub fn millis(millis: u64) -> String {
 #[must_use]
 pub fn seconds(seconds: u64) -> String {
     duration(Duration::from_secs(seconds))
-}
-
-fn with_unit(value: f64, unit: &str) -> String {
-    let number = format!("{value:.1}");
-    format!("{} {unit}", number.trim_end_matches(".0"))
 }
 
 #[cfg(test)]

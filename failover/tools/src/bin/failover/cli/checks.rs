@@ -60,16 +60,16 @@ impl CheckCommand {
 
 fn rate(text: &str) -> Result<u64, &'static str> {
     const HINT: &str = "write a whole number with K, M or G, such as 50M, or 0 for no limit";
-    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
-    let number: u64 = text[..text.len() - unit.len()].parse().map_err(|_| HINT)?;
-    let shift = match unit.trim_end_matches("/s") {
-        "" if number == 0 => 0,
-        "k" | "K" | "KiB" => 10,
-        "m" | "M" | "MiB" => 20,
-        "g" | "G" | "GiB" => 30,
-        _ => return Err(HINT),
-    };
-    number.checked_mul(1 << shift).ok_or(HINT)
+    let size = text.trim_end_matches("/s");
+    let unit = size.trim_start_matches(|c: char| c.is_ascii_digit());
+    match (
+        parse_size::Config::new().with_binary().parse_size(size),
+        unit,
+    ) {
+        (Ok(rate @ 0), "")
+        | (Ok(rate), "k" | "K" | "KiB" | "m" | "M" | "MiB" | "g" | "G" | "GiB") => Ok(rate),
+        _ => Err(HINT),
+    }
 }
 
 #[cfg(test)]
