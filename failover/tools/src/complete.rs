@@ -1,11 +1,12 @@
 //! Shell completion, for the scripts in `completion/`.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{Arg, Command, ValueHint};
+use clap::{Command, ValueHint};
+use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, complete};
 use ha_failover::placement::DEFAULT_PATH;
 use ha_failover::{Code, Placement};
 
@@ -13,6 +14,8 @@ use crate::{answer, exit};
 
 /// Tells the shell to complete file names.
 const FILES: &str = ":files";
+/// Stands for the names that an argument can take, and is followed by the argument's id.
+const NAMES: &str = ":names ";
 
 /// The names that an argument can take, by its id.
 #[must_use]
@@ -69,92 +72,60 @@ fn proposals(
     words: &[String],
     names: &dyn Fn(&str) -> Vec<String>,
 ) -> Vec<String> {
-    let mut program = program.disable_help_subcommand(true);
-    program.build();
-    let (typed, before) = words
-        .split_last()
-        .map_or(("", &[][..]), |(last, rest)| (last.as_str(), rest));
-    let mut command = &program;
-    // The positional arguments that are there, and the option that waits for its value.
-    let (mut given, mut waits): (usize, Option<&Arg>) = (0, None);
-    for word in before {
-        // bash makes a word of each `=`.
-        if word == "=" {
-            continue;
-        }
-        if waits.take().is_some() {
-            continue;
-        }
-        if word.starts_with('-') {
-            waits = option(command, word);
-        } else if let Some(sub) = command.find_subcommand(word).filter(|_| given == 0) {
-            command = sub;
-        } else {
-            given += 1;
+    let mut program = with_placeholders(program)
+        .disable_help_subcommand(true)
+        .no_binary_name(true);
+    // bash makes a word of each `=`.
+    let typed = words
+        .last()
+        .filter(|word| *word != "=")
+        .map_or("", String::as_str);
+    let before = words[..words.len().saturating_sub(1)]
+        .iter()
+        .filter(|word| *word != "=");
+    let line: Vec<OsString> = before.map(OsString::from).chain([typed.into()]).collect();
+    let last = line.len() - 1;
+    let candidates = complete(&mut program, line, last, None).unwrap_or_default();
+    let mut all = Vec::new();
+    for candidate in candidates.iter().filter(|it| !it.is_hide_set()) {
+        let word = candidate.get_value().to_string_lossy();
+        if let Some((prefix, id)) = word.split_once(NAMES) {
+            all.extend(names(id).iter().map(|name| format!("{prefix}{name}")));
+        } else if word.ends_with(FILES) {
+            all.extend((word == FILES).then(|| FILES.to_owned()));
+        } else if !word.starts_with('-') || (word.starts_with("--") && !typed.is_empty()) {
+            // The description is the first sentence of the help.
+            let help = candidate
+                .get_help()
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            let help = help.lines().flat_map(|line| line.split(". ")).next();
+            all.push(format!("{word}\t{}", help.unwrap_or_default()));
         }
     }
-    let typed = if typed == "=" { "" } else { typed };
-    let mut all = match waits {
-        Some(arg) => values(arg, names),
-        None if typed.starts_with('-') => options(command),
-        None => {
-            let subcommands = command
-                .get_subcommands()
-                .filter(|c| !c.is_hide_set() && given == 0);
-            let subcommands = subcommands.map(|c| described(c.get_name(), c.get_about()));
-            // The last one may take all that follows.
-            let next = command.get_positionals().nth(given);
-            let next = next.or_else(|| command.get_positionals().last().filter(|arg| many(arg)));
-            let values = next.iter().flat_map(|arg| values(arg, names));
-            subcommands.chain(values).collect()
-        }
-    };
     all.retain(|word| word.starts_with(typed) || word == FILES);
     all
 }
 
-fn many(arg: &Arg) -> bool {
-    arg.get_num_args().is_some_and(|n| n.max_values() > 1)
-}
-
-/// The option of this name, if its value is the next word.
-fn option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
-    let long = word.strip_prefix("--");
-    let mut all = command.get_arguments();
-    all.find(|arg| long.is_some() && arg.get_long() == long && arg.get_action().takes_values())
-}
-
-fn options(command: &Command) -> Vec<String> {
-    let shown = command.get_arguments().filter(|arg| !arg.is_hide_set());
-    let named =
-        shown.filter_map(|arg| Some(described(&format!("--{}", arg.get_long()?), arg.get_help())));
-    named.collect()
-}
-
-fn values(arg: &Arg, names: &dyn Fn(&str) -> Vec<String>) -> Vec<String> {
-    let possible = arg.get_possible_values();
-    if !possible.is_empty() {
-        return possible.iter().map(|v| v.get_name().to_owned()).collect();
-    }
-    match arg.get_value_hint() {
-        ValueHint::Unknown | ValueHint::Other => names(arg.get_id().as_str()),
-        _ => vec![FILES.into()],
-    }
-}
-
-/// A word with what it means behind a tab, up to its first full stop.
-fn described(word: &str, means: Option<&clap::builder::StyledStr>) -> String {
-    let means = means.map(ToString::to_string).unwrap_or_default();
-    let means = means.lines().next().unwrap_or_default();
-    let means = means.split_once(". ").map_or(means, |(first, _)| first);
-    format!("{word}\t{means}")
+/// Makes each argument without fixed values complete to [`FILES`] or [`NAMES`].
+fn with_placeholders(command: Command) -> Command {
+    command.mut_subcommands(with_placeholders).mut_args(|arg| {
+        let placeholder = match arg.get_value_hint() {
+            _ if !arg.get_possible_values().is_empty() => return arg,
+            ValueHint::Unknown | ValueHint::Other => format!("{NAMES}{}", arg.get_id()),
+            _ => FILES.to_owned(),
+        };
+        arg.add(ArgValueCompleter::new(move |_: &OsStr| {
+            vec![CompletionCandidate::new(&placeholder)]
+        }))
+    })
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use clap::value_parser;
+    use clap::{Arg, value_parser};
 
     fn program() -> Command {
         let resource = || Arg::new("resource");
