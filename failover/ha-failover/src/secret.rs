@@ -61,7 +61,8 @@ impl Secret {
             })?;
         match text.trim() {
             "" => Err(invalid("it is empty")),
-            line if line.contains('\n') => Err(invalid("it has more than one line")),
+            line if line.contains('\0') => Err(invalid("it contains NUL bytes; save it as UTF-8")),
+            line if line.contains(['\n', '\r']) => Err(invalid("it has more than one line")),
             line => Ok(Secret::new(line)),
         }
     }

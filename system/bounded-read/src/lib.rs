@@ -13,12 +13,14 @@
 mod excerpt;
 mod limit;
 mod read;
+#[cfg(feature = "text")]
 mod text;
 
 pub use excerpt::excerpt;
 pub use limit::Limit;
-pub use read::{drain, read, read_from, read_line, read_text, read_to_string};
-pub use text::decode_text;
+pub use read::{drain, read, read_from, read_line, read_to_string};
+#[cfg(feature = "text")]
+pub use text::{decode_text, read_text};
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

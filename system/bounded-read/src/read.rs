@@ -5,7 +5,6 @@ use std::io::{self, BufRead, Read};
 use std::path::Path;
 
 use crate::limit::Limit;
-use crate::text::decode_text;
 
 /// The first buffer for input of unknown size, such as a file of `/proc`.
 const FIRST_BUFFER: usize = 4096;
@@ -29,16 +28,12 @@ pub fn read(path: impl AsRef<Path>, limit: Limit) -> io::Result<Vec<u8>> {
 ///
 /// As [`read`], and [`io::ErrorKind::InvalidData`] if the file is not UTF-8.
 pub fn read_to_string(path: impl AsRef<Path>, limit: Limit) -> io::Result<String> {
-    crate::text::utf8(read(path, limit)?)
-}
-
-/// Reads a file that a person has saved, and normalizes it with [`decode_text`].
-///
-/// # Errors
-///
-/// As [`read`] and [`decode_text`].
-pub fn read_text(path: impl AsRef<Path>, limit: Limit) -> io::Result<String> {
-    decode_text(read(path, limit)?)
+    String::from_utf8(read(path, limit)?).map_err(|error| {
+        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+        let line = valid.split(|byte| *byte == b'\n').count();
+        let message = format!("the file contains invalid UTF-8 in line {line}; save it as UTF-8");
+        io::Error::new(io::ErrorKind::InvalidData, message)
+    })
 }
 
 /// Reads a stream to its end, consuming at most one byte more than the limit.

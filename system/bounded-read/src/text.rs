@@ -1,47 +1,33 @@
 //! Decodes text files as editors save them.
 
 use std::io;
+use std::path::Path;
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark. Removes the mark, and turns CRLF and CR line
-/// ends into LF.
+use crate::{Limit, read};
+
+/// Reads a file that a person has saved, decodes it with [`decode_text`], and turns CRLF into LF.
 ///
 /// # Errors
 ///
-/// [`io::ErrorKind::InvalidData`] for another encoding, with a message that says so.
+/// As [`read()`] and [`decode_text`].
+pub fn read_text(path: impl AsRef<Path>, limit: Limit) -> io::Result<String> {
+    Ok(decode_text(read(path, limit)?)?.replace("\r\n", "\n"))
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark, and removes the mark. Line ends stay as they are.
+///
+/// # Errors
+///
+/// [`io::ErrorKind::InvalidData`] if the bytes are invalid in that encoding, with a message that names it.
 pub fn decode_text(bytes: Vec<u8>) -> io::Result<String> {
-    let mut text = match bytes.as_slice() {
-        [0xff, 0xfe, ..] => utf16(&bytes, u16::from_le_bytes)?,
-        [0xfe, 0xff, ..] => utf16(&bytes, u16::from_be_bytes)?,
-        _ => utf8(bytes)?,
-    };
-    if text.contains('\0') {
-        return Err(invalid("NUL bytes: binary data, UTF-16 or UTF-32"));
+    match encoding_rs::UTF_8.decode(&bytes) {
+        (text, _, false) => Ok(text.into_owned()),
+        (_, encoding, true) => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!(
+                "the file contains invalid {}; save it as UTF-8",
+                encoding.name()
+            ),
+        )),
     }
-    let marks = text.len() - text.trim_start_matches('\u{feff}').len();
-    text.drain(..marks);
-    if text.contains('\r') {
-        text = text.replace("\r\n", "\n").replace('\r', "\n");
-    }
-    Ok(text)
-}
-
-pub(crate) fn utf8(bytes: Vec<u8>) -> io::Result<String> {
-    String::from_utf8(bytes).map_err(|error| {
-        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        let line = valid.split(|byte| *byte == b'\n').count();
-        invalid(&format!("invalid UTF-8 in line {line}"))
-    })
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
-    let (pairs, rest) = bytes.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.ok()
-        .filter(|_| rest.is_empty())
-        .ok_or_else(|| invalid("invalid UTF-16"))
-}
-
-fn invalid(found: &str) -> io::Error {
-    let message = format!("the file contains {found}; save it as UTF-8");
-    io::Error::new(io::ErrorKind::InvalidData, message)
 }

@@ -3,7 +3,9 @@
 
 use std::io::{self, BufReader, ErrorKind};
 
-use bounded_read::{Limit, decode_text, drain, excerpt, read, read_from, read_line};
+use bounded_read::{
+    Limit, decode_text, drain, excerpt, read, read_from, read_line, read_text, read_to_string,
+};
 
 const FOUR: Limit = Limit::new("a word", 4);
 
@@ -46,28 +48,39 @@ fn drain_keeps_bytes_up_to_the_limit_and_consumes_the_rest() {
 }
 
 #[test]
-fn utf8_and_utf16_with_bom_crlf_or_cr_decode_to_the_same_text() {
+fn utf8_and_utf16_with_bom_and_crlf_are_read_as_the_same_text() {
+    let file = tempfile::NamedTempFile::new().unwrap();
     let windows = "\u{feff}caf\u{e9}\r\nb\r\n";
     for bytes in [
-        windows.into(),
-        "caf\u{e9}\rb\r".into(),
+        Vec::from(windows),
         windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
     ] {
-        assert_eq!(decode_text(bytes).unwrap(), "caf\u{e9}\nb\n");
+        std::fs::write(&file, bytes).unwrap();
+        assert_eq!(read_text(&file, Limit::CONFIG).unwrap(), "caf\u{e9}\nb\n");
     }
 }
 
 #[test]
+fn decoding_leaves_line_ends_and_nul_bytes_to_the_parser() {
+    let text = "a\rb\r\nc\0";
+    assert_eq!(decode_text(text.into()).unwrap(), text);
+}
+
+#[test]
 fn undecodable_text_is_refused_and_the_error_names_the_encoding() {
+    let latin1 = b"a\ncaf\xe9\n";
     for (bytes, cause) in [
-        (&b"a\ncaf\xe9\n"[..], "UTF-8 in line 2"),
-        (b"a\0b\0", "UTF-16"),
-        (b"\xff\xfea", "UTF-16"),
+        (&latin1[..], "invalid UTF-8"),
+        (b"\xff\xfea", "invalid UTF-16"),
     ] {
         let error = decode_text(bytes.to_vec()).unwrap_err();
         assert!(error.to_string().contains(cause), "{error}");
     }
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, latin1).unwrap();
+    let error = read_to_string(&file, Limit::CONFIG).unwrap_err();
+    assert!(error.to_string().contains("UTF-8 in line 2"), "{error}");
 }
 
 #[test]

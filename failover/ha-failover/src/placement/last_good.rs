@@ -58,8 +58,8 @@ impl Placement {
         };
         let Err(error) = loaded else { return loaded };
         let bytes = bounded_read::read(path, Limit::CONFIG).unwrap_or_default();
-        let text = bounded_read::decode_text(bytes.clone())
-            .unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
+        // The file may be invalid because of its encoding, and still name its state directory.
+        let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
         let (named, origin) = (state_dir(&text), origin(path));
         let is_default = path == Path::new(DEFAULT_PATH);
         let mut places = Vec::from_iter(named.as_deref());
@@ -150,7 +150,7 @@ fn state_dir(text: &str) -> Option<PathBuf> {
     let whole = toml::from_str::<toml::Table>(text).ok();
     let in_local = whole.and_then(|table| named(table.get("local")?.as_table()?));
     // If the file has an error elsewhere, this line is still right.
-    let mut lines = text.lines().map(|line| line.trim_start());
+    let mut lines = text.split(['\n', '\r']).map(|line| line.trim_start());
     let alone = || {
         lines.find_map(|line| {
             let line = line.strip_prefix("local.").unwrap_or(line);
@@ -206,6 +206,12 @@ mod tests {
             fs::remove_file(&other).unwrap();
         }
         assert!(found(&ours), "the original was deleted");
+    }
+
+    #[test]
+    fn state_directory_is_found_in_a_file_with_bare_cr_line_ends() {
+        let found = state_dir("version = 1\rlocal.state_dir = '/state'\r");
+        assert_eq!(found, Some("/state".into()));
     }
 
     #[test]

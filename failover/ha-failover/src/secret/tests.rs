@@ -169,6 +169,7 @@ fn password_file_may_have_a_bom_or_surrounding_whitespace_but_no_second_line() {
     for bytes in [
         &b"\n"[..],
         b"HUSH\naction=off",
+        b"HUSH\raction=off",
         b"HUSH\xff",
         b"a\0b\0",
         &[b'a'; PASSWORD_FILE.bytes() as usize + 1],

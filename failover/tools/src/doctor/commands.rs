@@ -63,17 +63,20 @@ pub(super) fn read<'a>(
     let text = bounded_read::read_text(path, Limit::CONFIG).map_err(|e| Error::io(path, e))?;
     let mut out = Vec::new();
     for (n, line) in text.lines().enumerate() {
+        let syntax_error = || Error::CommandSyntax {
+            path: path.to_owned(),
+            line: n + 1,
+        };
+        // With bare CR line ends, a first comment would hide all commands.
+        if line.contains('\r') {
+            return Err(syntax_error());
+        }
         let body = line.split_once(" #").map_or(line, |(body, _)| body).trim();
         if body.is_empty() || body.starts_with('#') {
             continue;
         }
 
-        let Some((who, command)) = body.split_once(':') else {
-            return Err(Error::CommandSyntax {
-                path: path.to_owned(),
-                line: n + 1,
-            });
-        };
+        let (who, command) = body.split_once(':').ok_or_else(syntax_error)?;
         let who = who.trim();
         if who != "all" && !nodes.clone().any(|n| n == who) {
             return Err(Error::UnknownNode {

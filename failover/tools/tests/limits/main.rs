@@ -185,9 +185,12 @@ fn crlf_bom_and_utf16_files_parse_the_same_or_the_encoding_is_named() {
     let site = Site::new();
     let digest = |path| Placement::load(path).unwrap().resources[0].digest();
     let expected = digest(site.path(PLACEMENT));
-    for form in forms(&site.placement(1)) {
+    let [crlf, cr, utf16, marked] = forms(&format!("# A comment.\n{}", site.placement(1)));
+    for form in [crlf, utf16, marked] {
         assert_eq!(digest(site.write(PLACEMENT, form)), expected);
     }
+    let error = Placement::load(site.write(PLACEMENT, cr)).unwrap_err();
+    assert_has(&error.chain(), "carriage return");
     for (file, text, lone_cr) in [
         (
             DRBD_CONF,
@@ -212,4 +215,16 @@ fn crlf_bom_and_utf16_files_parse_the_same_or_the_encoding_is_named() {
             }
         }
     }
+}
+
+#[test]
+fn key_file_or_command_list_with_bare_cr_line_ends_is_refused() {
+    let site = Site::new();
+    site.write("key.pub", "ssh-ed25519 AAAA one\rssh-ed25519 BBBB two\r");
+    assert_has(
+        &site.fails("failover peer-key key.pub"),
+        "is not a public key",
+    );
+    site.write("list", "# A comment.\rnode1: drbdadm up r0\r");
+    assert_has(&site.fails(&format!("{DOCTOR} --commands list")), "list:1");
 }

@@ -144,9 +144,8 @@ pub(crate) fn peer_key(key: &Path, output: &Output) -> Result<u8> {
     let mut lines = text.lines().filter(|l| !l.trim().is_empty());
     let public = |l: &&str| {
         let kind = l.split(' ').next().unwrap_or_default();
-        ["ssh-", "ecdsa-", "sk-"]
-            .iter()
-            .any(|k| kind.starts_with(k))
+        let kinds = ["ssh-", "ecdsa-", "sk-"];
+        kinds.iter().any(|k| kind.starts_with(k)) && !l.contains(['\r', '\0'])
     };
     let (Some(line), None) = (lines.next().filter(public), lines.next()) else {
         return Err(wrong("is not a public key"));
