@@ -1,15 +1,13 @@
 //! A session with `failover serve-admin` on one node.
 
-use std::fs::File;
-use std::io::{BufReader, Seek, Write};
-use std::process::{Child, ChildStdin, Command, Stdio};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::io;
+use std::process::Command;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bounded_read::Limit;
 use ha_failover::facts::Drbd;
 use ha_failover::{Error, ErrorKind, Facts, Request, Result};
+use node_ops::transport::Dialogue;
 
 use crate::base::error::{Context, failed};
 use crate::protocol::{
@@ -18,7 +16,8 @@ use crate::protocol::{
 
 /// Leaves time to type a password.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
-const POLL: Duration = Duration::from_millis(200);
+/// How long the server may take to exit after its input was closed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One node, with root's rights there.
 #[derive(Debug)]
@@ -47,12 +46,7 @@ pub(crate) trait Transport: std::fmt::Debug + Send {
 
 #[derive(Debug)]
 struct Session {
-    child: Child,
-    /// Shared with the heartbeat; `None` once the session is closed.
-    stdin: Arc<Mutex<Option<ChildStdin>>>,
-    lines: Receiver<Vec<u8>>,
-    /// Not a pipe, which a persistent ssh master would hold open.
-    stderr: File,
+    dialogue: Dialogue,
     timed_out: bool,
 }
 
@@ -61,38 +55,18 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Session {
-    fn start(mut command: Command) -> std::io::Result<Self> {
-        let stderr = File::from(nix::sys::memfd::memfd_create(
-            "stderr",
-            nix::sys::memfd::MFdFlags::MFD_CLOEXEC,
-        )?);
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(stderr.try_clone()?)
-            .spawn()?;
-        let mut stdout = BufReader::new(child.stdout.take().expect("stdout is piped"));
-        let (sender, lines) = mpsc::sync_channel(1);
-        std::thread::spawn(move || {
-            while let Ok(Some(line)) = bounded_read::read_line(&mut stdout, Limit::MESSAGE) {
-                if sender.send(line).is_err() {
-                    break;
-                }
-            }
-        });
+    fn start(mut command: Command) -> io::Result<Self> {
         Ok(Session {
-            stdin: Arc::new(Mutex::new(child.stdin.take())),
-            child,
-            lines,
-            stderr,
+            // Each call has its own timeout.
+            dialogue: Dialogue::open(&mut command, Duration::MAX)?,
             timed_out: false,
         })
     }
 
     /// Shows the server that this process lives, until the session ends.
     fn start_heartbeat(&self) {
-        let stdin = Arc::clone(&self.stdin);
-        let beat = move || lock(&stdin).as_mut()?.write_all(b"\n").ok();
+        let connection = Arc::clone(self.dialogue.connection());
+        let beat = move || connection.send(b"\n").ok();
         // Before the first call, so that the server expects more.
         beat();
         std::thread::spawn(move || {
@@ -109,49 +83,35 @@ impl Session {
         timeout: Duration,
         cancelled: &dyn Fn() -> bool,
     ) -> Result<Vec<u8>> {
-        let started = Instant::now();
-        let why = loop {
-            match self.lines.recv_timeout(POLL) {
-                Ok(line) => return Ok(line),
-                Err(RecvTimeoutError::Disconnected) => break "the session ended",
-                Err(RecvTimeoutError::Timeout) if cancelled() => break "interrupted",
-                Err(RecvTimeoutError::Timeout) if started.elapsed() < timeout => {}
-                Err(RecvTimeoutError::Timeout) => {
-                    self.timed_out = true;
-                    break "no answer in time";
-                }
+        let why = match self.dialogue.read_message(timeout, cancelled) {
+            Ok(line) => return Ok(line),
+            Err(e) if e.kind() == io::ErrorKind::Interrupted => "interrupted",
+            Err(e) if e.kind() == io::ErrorKind::TimedOut => {
+                self.timed_out = true;
+                "no answer in time"
             }
+            Err(_) => "the session ended",
         };
-        self.close();
         // A late answer must not be taken for that of the next call.
-        self.lines = mpsc::channel().1;
-        let _ = self.stderr.rewind();
-        let stderr = bounded_read::drain(&self.stderr, Limit::REQUEST);
-        let stderr = String::from_utf8_lossy(&stderr);
-        let lines: Vec<_> = stderr
-            .lines()
-            .map(str::trim)
-            .filter(|line| !line.is_empty())
-            .collect();
-        let last = lines[lines.len().saturating_sub(4)..].join(" ");
+        let _ = self.dialogue.close(EXIT_TIMEOUT);
+        let stderr = self.dialogue.connection().final_stderr();
+        let last = last_lines(&String::from_utf8_lossy(&stderr));
         Err(Error::new(
             ErrorKind::Peer,
             format!("{node}: {why}: {last}").trim_end_matches([':', ' ']),
         ))
     }
+}
 
-    fn close(&mut self) {
-        drop(lock(&self.stdin).take());
-        let started = Instant::now();
-        while matches!(self.child.try_wait(), Ok(None)) {
-            if started.elapsed() > Duration::from_secs(2) {
-                // Not awaited: it may hang in the kernel.
-                let _ = self.child.kill();
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    }
+/// Joins the last four lines of a program's error output.
+pub(super) fn last_lines(output: &str) -> String {
+    let lines = Vec::from_iter(
+        output
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty()),
+    );
+    lines[lines.len().saturating_sub(4)..].join(" ")
 }
 
 impl Transport for Session {
@@ -162,10 +122,8 @@ impl Transport for Session {
         timeout: Duration,
         cancelled: &dyn Fn() -> bool,
     ) -> Result<Vec<u8>> {
-        if let Some(stdin) = lock(&self.stdin).as_mut() {
-            // If the session has ended, `receive` reports why.
-            let _ = stdin.write_all(request.as_bytes());
-        }
+        // If the session has ended, `receive` reports why.
+        let _ = self.dialogue.connection().send(request.as_bytes());
         self.receive(node, timeout, cancelled)
     }
 
@@ -176,7 +134,7 @@ impl Transport for Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.close();
+        let _ = self.dialogue.close(EXIT_TIMEOUT);
     }
 }
 
@@ -333,6 +291,18 @@ mod tests {
         let mut server = Command::new("echo");
         server.arg(greeting);
         Host::open("b", None, server)
+    }
+
+    #[test]
+    fn call_without_a_reply_ends_the_session_and_quotes_the_error_output() {
+        let mut server = Command::new("/bin/sh");
+        server.args(["-c", "echo busy >&2; cat >/dev/null; echo late"]);
+        let mut session = Session::start(server).unwrap();
+        for expected in ["b: no answer in time: busy", "b: the session ended: busy"] {
+            let reply = session.exchange("b", "{}\n", Duration::ZERO, &|| false);
+            assert_eq!(reply.unwrap_err().chain(), expected);
+            assert!(session.has_timed_out());
+        }
     }
 
     #[test]

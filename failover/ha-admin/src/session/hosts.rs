@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
+use std::time::Duration;
 
 use ha_failover::facts::Role;
 use ha_failover::journal::OperationLog;
@@ -11,7 +12,7 @@ use ha_failover::{Error, ErrorKind, Placement, Result};
 
 use crate::base::error::{Context, usage};
 use crate::base::ssh::quoted;
-use crate::session::host::Host;
+use crate::session::host::{Host, last_lines};
 use serde::Serialize;
 
 /// How to reach the nodes as their administrator.
@@ -218,22 +219,13 @@ impl Admin {
 
     /// Runs a shell script on a machine that has only ssh, and returns its output. ssh may prompt.
     pub(crate) fn run_script(&self, destination: &str, script: &str) -> Result<String> {
-        let run = || {
-            let mut ssh = self.ssh_command(destination);
-            let mut child = ssh
-                .args(["-T", "sh"])
-                .stdin(Stdio::piped())
-                .stdout(Stdio::piped())
-                .stderr(Stdio::piped())
-                .spawn()?;
-            // If the login fails, its message says why.
-            let _ = child
-                .stdin
-                .take()
-                .map(|mut stdin| stdin.write_all(script.as_bytes()));
-            child.wait_with_output()
-        };
-        let output = run().context("cannot run ssh")?;
+        let mut ssh = self.ssh_command(destination);
+        // If the login fails, its message says more than the failed write.
+        let (output, _) =
+            node_ops::transport::run(ssh.args(["-T", "sh"]), Duration::MAX, |input| {
+                input.write_all(script.as_bytes())
+            })
+            .context("cannot run ssh")?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
@@ -242,15 +234,8 @@ impl Admin {
             .into_iter()
             .find(|it| !it.is_empty());
         let said = String::from_utf8_lossy(said.as_deref().unwrap_or_default());
-        let said = bounded_read::excerpt(&said);
-        let said = Vec::from_iter(said.lines().map(str::trim).filter(|line| !line.is_empty()));
-        let error = Error::new(
-            ErrorKind::Peer,
-            format!(
-                "{destination}: {}",
-                said[said.len().saturating_sub(4)..].join(" ")
-            ),
-        );
+        let said = last_lines(&bounded_read::excerpt(&said));
+        let error = Error::new(ErrorKind::Peer, format!("{destination}: {said}"));
         Err(error.remedy(format!(
             "check that `ssh {destination}` logs in from this node"
         )))
