@@ -86,10 +86,8 @@ pub(crate) fn file_name(path: &Path) -> &str {
 }
 
 pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let dirs = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
-    dirs.map(|dir| dir.join(name))
-        .find(|program| program.is_file())
+    let in_sbin = |_| which::which_in(name, Some("/usr/sbin:/sbin"), "/");
+    which::which(name).or_else(in_sbin).ok()
 }
 
 /// Runs a program that must succeed, and returns its output.

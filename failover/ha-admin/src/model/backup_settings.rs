@@ -31,6 +31,13 @@ pub struct Value {
     pub runs_on: bool,
 }
 
+/// Decodes a file for [`assignments`]. Its comments may be in any 8-bit encoding, and for systemd a CR ends a line.
+#[must_use]
+pub fn decode(bytes: &[u8]) -> String {
+    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+    text.replace("\r\n", "\n").replace('\r', "\n")
+}
+
 /// Parses a file. Of several assignments to one key, the last counts.
 #[must_use]
 pub fn assignments(text: &str) -> Vec<Assignment> {
@@ -297,6 +304,13 @@ mod tests {
             let options = target(&format!("TARGET={value}\n")).and_then(|it| other_options(&it));
             assert_eq!(options.as_deref(), expected, "{value}");
         }
+    }
+
+    #[test]
+    fn byte_order_mark_latin1_comment_and_line_ends_do_not_change_the_settings() {
+        let text = decode(b"\xef\xbb\xbf# caf\xe9\rA=1\r\nB=2\\\r\n3\r\n");
+        let values = ["A", "B"].map(|key| find(&text, key).map(|(_, value)| value.text));
+        assert_eq!(values, [Some("1".into()), Some("23".into())]);
     }
 
     #[test]

@@ -50,11 +50,7 @@ impl NamedFile {
     }
 
     pub(crate) fn text(&self) -> String {
-        // Comments may be in any 8-bit encoding.
-        let lossy = String::from_utf8_lossy(&self.content).into_owned();
-        bounded_read::decode_text(self.content.clone())
-            .or_else(|_| bounded_read::decode_text(lossy.clone().into()))
-            .unwrap_or(lossy)
+        super::backup_settings::decode(&self.content)
     }
 }
 

@@ -32,7 +32,10 @@ pub(super) fn files(local: &Local) -> Result<Files> {
     }
     let placement = bounded_read::decode_text(system::read(&local.placement)?.unwrap_or_default());
     Ok(Files {
-        placement: placement.context(local.placement.display())?,
+        // Nodes compare this text, and release 0.2.3 sends it with LF.
+        placement: placement
+            .context(local.placement.display())?
+            .replace("\r\n", "\n"),
         drbd_conf,
         drbd,
     })

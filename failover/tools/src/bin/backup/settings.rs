@@ -36,12 +36,14 @@ impl Settings {
             true => PathBuf::from(name),
             false => Path::new(DIR).join(format!("{name}.conf")),
         };
-        let text = bounded_read::read(&path, Limit::CONFIG).and_then(|bytes| {
-            // Comments may be in any 8-bit encoding.
-            let lossy = String::from_utf8_lossy(&bytes).into_owned();
-            bounded_read::decode_text(bytes).or_else(|_| bounded_read::decode_text(lossy.into()))
-        });
-        let text = text.with_context(|| format!("cannot read {}", shown(&path)))?;
+        let bytes = bounded_read::read(&path, Limit::CONFIG)
+            .with_context(|| format!("cannot read {}", shown(&path)))?;
+        let text = backup_settings::decode(&bytes);
+        ensure!(
+            !text.contains('\0'),
+            "{} contains NUL bytes; save it as UTF-8",
+            shown(&path)
+        );
         let mut settings = Self::parse(path, &text);
         if std::env::var_os("INVOCATION_ID").is_some() {
             settings.add_missing(|key| std::env::var(key).ok());
