@@ -4,7 +4,6 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use uml_lab::Command;
 
 use super::config::BOTH;
 use super::nodes::{Cluster, address};
@@ -55,13 +54,14 @@ impl Cluster {
 
     /// Loads the software watchdog as [`WATCHDOG`].
     pub fn load_watchdog(&self, node: &str) {
-        self.node(node)
-            .load_module("softdog", ["nowayout=0"])
-            .unwrap();
-        self.sh(
-            node,
-            &format!("ln -sf /dev/$(ls /sys/class/watchdog) {WATCHDOG}"),
-        );
+        self.try_load_watchdog(node).unwrap();
+    }
+
+    /// Like [`load_watchdog`](Self::load_watchdog), for a node that its peer may fence meanwhile.
+    pub fn try_load_watchdog(&self, node: &str) -> uml_lab::Result<()> {
+        self.node(node).load_module("softdog", ["nowayout=0"])?;
+        let link = format!("ln -sf /dev/$(ls /sys/class/watchdog) {WATCHDOG}");
+        self.run_script(node, &link).map(drop)
     }
 
     /// Starts the agent, which logs to `/run/agent.log`.
@@ -93,8 +93,8 @@ impl Cluster {
 
     /// Runs `failover-agent`; returns its exit status and both outputs.
     pub fn agent(&self, node: &str, arguments: &[&str]) -> (Option<i32>, String) {
-        let command = Command::new(self.program("failover-agent"))
-            .args(arguments)
+        let command = self
+            .command("failover-agent", arguments)
             .deadline(DEADLINE * 3);
         let output = self.node(node).run(command).unwrap();
         (

@@ -9,6 +9,13 @@ use super::run::{Run, Running};
 use super::wait::{DEADLINE, poll, side_by_side};
 
 impl Cluster {
+    /// The command for a program under test.
+    pub fn command(&self, program: &str, arguments: &[&str]) -> Command {
+        Command::new(self.program(program))
+            .args(arguments)
+            .deadline(DEADLINE)
+    }
+
     /// Runs `failover --json`.
     pub fn failover(&self, node: &str, arguments: &[&str]) -> Run {
         self.failover_within(node, arguments, DEADLINE)
@@ -16,8 +23,8 @@ impl Cluster {
 
     /// Runs `failover --json` with its own time limit.
     pub fn failover_within(&self, node: &str, arguments: &[&str], deadline: Duration) -> Run {
-        let command = Command::new(self.program("failover"))
-            .arg("--json")
+        let command = self
+            .command("failover", &["--json"])
             .args(arguments)
             .deadline(deadline);
         let output = self.node(node).run(command).unwrap();
@@ -37,9 +44,7 @@ impl Cluster {
 
     /// Starts `failover --json` without waiting for it.
     pub fn spawn(&self, node: &str, arguments: &[&str]) -> Running {
-        let command = Command::new(self.program("failover"))
-            .arg("--json")
-            .args(arguments);
+        let command = self.command("failover", &["--json"]).args(arguments);
         Running::new(self.node(node).spawn(command).unwrap())
     }
 
@@ -101,6 +106,24 @@ impl Cluster {
             Ok(output) => output,
             Err(trace) => panic!("{node}: {trace}"),
         }
+    }
+
+    /// Runs a script whose last command must succeed, and returns its standard output. A lost node is an error too.
+    pub fn run_script(&self, node: &str, script: &str) -> uml_lab::Result<String> {
+        let output = self.node(node).run_ok(self.shell_command("-c", script))?;
+        Ok(output.stdout_text())
+    }
+
+    /// Runs a script, and returns both of its outputs whatever its exit status.
+    pub fn script_output(
+        &self,
+        node: &str,
+        script: &str,
+        deadline: Duration,
+    ) -> uml_lab::Result<String> {
+        let command = self.shell_command("-c", script).deadline(deadline);
+        let output = self.node(node).run(command)?;
+        Ok(output.stdout_text() + &output.stderr_text())
     }
 
     /// The command for a script, with the programs under test in `PATH`.

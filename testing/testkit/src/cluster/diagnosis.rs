@@ -1,7 +1,5 @@
 //! Collects what explains a failure.
 
-use uml_lab::Command;
-
 use super::nodes::Cluster;
 use super::wait::DEADLINE;
 
@@ -22,9 +20,8 @@ impl Cluster {
             .filter(|it| it.is_running() && !it.is_hung())
         {
             let ask = |script: &str| {
-                let command = Command::new("/bin/sh").args(["-c", script]);
-                let output = node.run(command.deadline(DEADLINE / 4));
-                output.map_or_else(|e| e.to_string(), |it| it.stdout_text() + &it.stderr_text())
+                let output = self.script_output(node.name(), script, DEADLINE / 4);
+                output.unwrap_or_else(|error| error.to_string())
             };
             let status = self.names.contains(&node.name()).then(|| ask(&status));
             let said = status.unwrap_or_default() + &ask(LOGS) + &load(&ask(LOAD));

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, OnceLock};
 
-use uml_lab::{Command, Disk, Lab, LabBuilder, Node, Ssh};
+use uml_lab::{Command, Disk, Lab, LabBuilder, Node, Result, Ssh};
 
 use super::config::{BOTH, CONFIG, DRBD_CONF, INITTAB, PLACEMENT, PLACEMENT_FILE, RC};
 use super::fault::Injected;
@@ -264,6 +264,10 @@ impl Cluster {
 
     /// Creates what `failover` expects on a node: configuration files, the bridge, and a container image.
     pub fn provision(&self, node: &str, drbd_conf: &str, placement: &str) {
+        self.try_provision(node, drbd_conf, placement).unwrap();
+    }
+
+    fn try_provision(&self, node: &str, drbd_conf: &str, placement: &str) -> Result<()> {
         for (path, text, mode) in [
             ("/etc/drbd.conf", drbd_conf, 0o600),
             (PLACEMENT_FILE, placement, 0o644),
@@ -273,13 +277,21 @@ impl Cluster {
             ("/run/rootfs/etc/inittab", INITTAB, 0o644),
             ("/run/rootfs/rc", RC, 0o644),
         ] {
-            self.node(node).write_file(path, text, mode).unwrap();
+            self.node(node).write_file(path, text, mode)?;
         }
-        self.create_bridge_and_image(node);
+        self.node(node)
+            .run_ok(self.bridge_and_image_command(node))
+            .map(drop)
     }
 
     /// Creates `br0` and `/run/rootfs`.
     pub fn create_bridge_and_image(&self, node: &str) {
+        self.node(node)
+            .run_ok(self.bridge_and_image_command(node))
+            .unwrap();
+    }
+
+    fn bridge_and_image_command(&self, node: &str) -> Command {
         let mut script = PROVISION.to_owned();
         if self.has_client_network && self.names.contains(&node) {
             let host = number(node);
@@ -289,13 +301,18 @@ impl Cluster {
             );
         }
         let command = Command::new("/bin/busybox").args(["sh", "-ec", &script]);
-        self.node(node).run_ok(command.deadline(DEADLINE)).unwrap();
+        command.deadline(DEADLINE)
     }
 
     /// Boots and provisions a node that is off.
     pub fn reboot(&self, node: &str) {
-        self.node(node).boot().unwrap();
-        self.provision(node, &self.drbd_conf, &self.placement);
+        self.try_reboot(node).unwrap();
+    }
+
+    /// Like [`reboot`](Self::reboot), for a node that its peer may fence meanwhile.
+    pub fn try_reboot(&self, node: &str) -> Result<()> {
+        self.node(node).boot()?;
+        self.try_provision(node, &self.drbd_conf, &self.placement)
     }
 
     /// Lets both nodes run operations on each other. Needs the packages [`SSH`](super::SSH).

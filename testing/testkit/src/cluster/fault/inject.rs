@@ -202,6 +202,12 @@ impl Cluster {
         self.run_fault_script(node, &signal(program, name))
     }
 
+    /// Whether a process of this program exists on the node.
+    pub fn runs_program(&self, node: &str, program: &str) -> Result<bool> {
+        let script = format!("grep -lsxF {program} /proc/[0-9]*/comm || :");
+        Ok(!self.run_script(node, &script)?.is_empty())
+    }
+
     /// Cuts a node off from all others on the replication network.
     pub fn isolate(&self, node: &str) {
         for other in self.lab.nodes().iter().filter(|other| other.name() != node) {
