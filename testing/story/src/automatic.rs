@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
+use testkit::PLACEMENT_FILE;
 
 use crate::cluster::{CLIENT, Cluster, PAIR, RESOURCES, other};
 use crate::engine::Engine;
-use crate::play::retry;
+use crate::play::{PATIENCE, retry};
 use crate::result::Cause;
-use crate::stage::{PLACEMENT_PATH, without_fence};
+use crate::stage::without_fence;
 
 /// The nodes with a member of etcd, and its addresses.
 const MEMBERS: [(&str, &str); 3] = [
@@ -49,7 +50,7 @@ pub(crate) fn run(cluster: &mut Cluster, resource: &'static str) -> Result<()> {
     let marks = cluster.marks();
     cluster
         .stage
-        .agent(second, &["switch", resource, "--to", first])?;
+        .run(second, AGENT, &["switch", resource, "--to", first])?;
     cluster.served_by(resource, first)?;
     cluster.note_gaps(&marks, Cause::Planned, &[resource]);
     await_both(cluster, first)?;
@@ -99,7 +100,7 @@ pub(crate) fn run(cluster: &mut Cluster, resource: &'static str) -> Result<()> {
         .act("one more switchover, to verify the second replica");
     cluster
         .stage
-        .agent(second, &["switch", resource, "--to", first])?;
+        .run(second, AGENT, &["switch", resource, "--to", first])?;
     cluster.served_by(resource, first)?;
     let enough = 2000_usize.saturating_sub(cluster.acknowledged());
     cluster.writes(enough.max(100))
@@ -116,12 +117,13 @@ pub(crate) fn false_answer(cluster: &mut Cluster, resource: &'static str) -> Res
     signal(cluster, first, AGENT, "KILL")?;
     cluster
         .stage
-        .lab_does("put a false handler in place", |lab| {
-            let node = lab.node(first);
-            node.write_file(LIAR, "#!/bin/sh\nexit 4\n", 0o755)?;
+        .lab_does("put a false handler in place", |nodes| {
+            nodes
+                .node(first)
+                .write_file(LIAR, "#!/bin/sh\nexit 4\n", 0o755)?;
             let set = format!("printf {LIAR} >/sys/module/drbd/parameters/usermode_helper");
-            node.run_ok(["/bin/sh", "-c", &set])?;
-            lab.wire("repl").cut_all();
+            nodes.run_script(first, &set)?;
+            nodes.lab.wire("repl").cut_all();
             Ok(())
         })?;
     cluster.served_by(resource, other(first))
@@ -178,7 +180,7 @@ pub(crate) fn two_clusters(cluster: &mut Cluster, resource: &'static str) -> Res
     await_both(cluster, first)?;
     signal(cluster, first, AGENT, "KILL")?;
     let forget = ["forget", resource, "--etcd-is-gone"];
-    cluster.stage.agent(first, &forget)?;
+    cluster.stage.run(first, AGENT, &forget)?;
     // By this file its next agent would delete the old record.
     let unwarn = format!("rm /var/lib/ha-failover/{resource}/arbiter-abandoned");
     cluster.stage.shell(first, "hide that", &unwarn)?;
@@ -210,10 +212,10 @@ fn change_placement(
 ) -> Result<()> {
     cluster
         .stage
-        .lab_does(&format!("change the placement on {node}"), |lab| {
-            let text = lab.node(node).read_file(PLACEMENT_PATH)?;
+        .lab_does(&format!("change the placement on {node}"), |nodes| {
+            let text = nodes.node(node).read_file(PLACEMENT_FILE)?;
             let text = change(&String::from_utf8_lossy(&text));
-            lab.node(node).write_file(PLACEMENT_PATH, text, 0o644)
+            nodes.node(node).write_file(PLACEMENT_FILE, text, 0o644)
         })
 }
 
@@ -230,9 +232,7 @@ fn return_of(cluster: &mut Cluster, node: &'static str, serves: &'static str) ->
 /// Boots every node that is off, and starts what should run and does not.
 pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
     for (node, _) in MEMBERS {
-        if !cluster.stage.nodes.node(node).is_running() {
-            cluster.boot(node)?;
-        }
+        cluster.boot_if_off(node)?;
         if !runs(cluster, node, ETCD)? {
             start_etcd(cluster, node, &MEMBERS)?;
         }
@@ -301,19 +301,16 @@ pub(crate) fn signal(cluster: &Cluster, node: &str, program: &str, signal: &str)
 }
 
 pub(crate) fn runs(cluster: &Cluster, node: &str, program: &str) -> Result<bool> {
-    let command = format!("grep -lsxF {program} /proc/[0-9]*/comm || :");
-    let output = cluster
-        .stage
-        .nodes
-        .node(node)
-        .run_ok(["/bin/sh", "-c", &command])?;
-    Ok(!output.stdout_text().is_empty())
+    Ok(cluster.stage.nodes.runs_program(node, program)?)
 }
 
 /// What the agent of a node says.
 fn shown(cluster: &Cluster, node: &str, resource: &str) -> Result<Value> {
-    let output = cluster.stage.ask_agent(node)?;
-    let all: Vec<Value> = serde_json::from_str(&output).unwrap_or_default();
+    let nodes = &cluster.stage.nodes;
+    let output = nodes
+        .node(node)
+        .run(nodes.command(AGENT, &["status"]).deadline(PATIENCE))?;
+    let all: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap_or_default();
     Ok(all
         .into_iter()
         .find(|one| one["resource"] == resource)

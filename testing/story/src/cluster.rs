@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 use tools::picture;
-use uml_lab::{Command, Disk, Lab};
+use uml_lab::{Disk, Lab};
 
 use crate::chaos::Tally;
 use crate::client::Client;
@@ -17,7 +17,7 @@ use crate::losses::Losses;
 use crate::play::{PATIENCE, Power, Stage, retry};
 use crate::result::{Cause, Downtime, RunResult};
 use crate::stage::{
-    Changes, DATABASE, PLACEMENT_PATH, RECORDER, Service, WATCHDOG, WORKLOAD, WORKLOAD_PATH, posted,
+    Changes, DATABASE, RECORDER, Service, WORKLOAD, WORKLOAD_PATH, install_services, posted,
 };
 use crate::verdict::{History, Verdict};
 
@@ -159,15 +159,11 @@ impl Cluster {
         );
         for host in names {
             dress(&mut stage, host, changes, &drbd_files)?;
-            stage.nodes.start_ssh_on(host);
         }
         let client = stage.nodes.node(CLIENT);
         client.write_file(WORKLOAD_PATH, WORKLOAD, 0o755)?;
         if changes.client_votes() {
-            client.write_file(PLACEMENT_PATH, changes.placement(), 0o644)?;
-            for (path, bytes) in &drbd_files {
-                client.write_file(*path, bytes.as_slice(), 0o600)?;
-            }
+            write_drbd_files(&stage, CLIENT, &drbd_files)?;
         }
         Ok(Self {
             stage,
@@ -334,15 +330,13 @@ impl Cluster {
         let (epoch, node) = named.context("no answer yet")?;
         let take = ["take", &epoch.to_string(), &node];
         if bare {
-            let taking = self.stage.begin_script(target, FLOOR_PATH, &take)?;
-            let at = hosts(self.changes).position(|host| host == target);
-            let address = format!("10.0.254.{}", at.context("not a node")? + 1);
+            let taking = self.stage.begin(target, FLOOR_PATH, &take)?;
             self.stage
-                .script(source, FLOOR_PATH, &["leave", &address])?;
+                .run(source, FLOOR_PATH, &["leave", &testkit::address(target)])?;
             self.stage.finish(taking, 0)?;
         } else {
-            self.stage.script(source, BY_HAND_PATH, &["leave"])?;
-            self.stage.script(target, BY_HAND_PATH, &take)?;
+            self.stage.run(source, BY_HAND_PATH, &["leave"])?;
+            self.stage.run(target, BY_HAND_PATH, &take)?;
         }
         self.owner.insert(resource, target);
         self.writes(200)?;
@@ -647,17 +641,11 @@ impl Cluster {
 
     /// The output of `failover status` about `resource` on `node`.
     pub(crate) fn status(&self, node: &str, resource: &str) -> Result<Value> {
-        let output = self.stage.nodes.node(node).run(
-            Command::new(self.stage.nodes.program("failover"))
-                .args(["--json", "status", "--here", resource])
-                .deadline(PATIENCE),
-        )?;
-        let document: Value = serde_json::from_slice(&output.stdout).with_context(|| {
-            format!(
-                "{node}: failover status: {}",
-                String::from_utf8_lossy(&output.stderr)
-            )
-        })?;
+        let nodes = &self.stage.nodes;
+        let status = nodes.command("failover", &["--json", "status", "--here", resource]);
+        let output = nodes.node(node).run(status.deadline(PATIENCE))?;
+        let document: Value = serde_json::from_slice(&output.stdout)
+            .with_context(|| format!("{node}: failover status: {}", output.stderr_text()))?;
         match document["resources"].get(0) {
             Some(resource) => Ok(resource.clone()),
             None => bail!("{node}: failover status tells nothing about {resource}: {document}"),
@@ -697,10 +685,7 @@ impl Cluster {
 
     /// Cuts the wire between the nodes, and waits until DRBD on both has noticed.
     pub(crate) fn part_nodes(&mut self) -> Result<()> {
-        self.stage.lab_does("cut the replication wire", |lab| {
-            lab.wire("repl").cut_all();
-            Ok(())
-        })?;
+        self.stage.cut_replication()?;
         for host in hosts(self.changes) {
             for (resource, _) in self.resources() {
                 self.await_status(host, resource, "loss of the link", |status| {
@@ -713,10 +698,7 @@ impl Cluster {
 
     /// Repairs the wire, and waits until every resource is in sync again.
     pub(crate) fn join_nodes(&mut self) -> Result<()> {
-        self.stage.lab_does("heal the replication wire", |lab| {
-            lab.wire("repl").heal_all();
-            Ok(())
-        })?;
+        self.stage.heal_replication()?;
         for (resource, owner) in self.resources() {
             self.stage
                 .failover(other(owner), &["wait-sync", resource], 0)?;
@@ -726,7 +708,7 @@ impl Cluster {
 
     pub(crate) fn kill(&mut self, node: &str) -> Result<()> {
         self.stage
-            .lab_powers(Power::Off(node.into()), |lab| lab.node(node).kill())
+            .lab_powers(Power::Off(node.into()), |nodes| nodes.node(node).kill())
     }
 
     /// Replaces the disks of `resource` on both nodes, which are off, by larger ones with the same content.
@@ -745,18 +727,24 @@ impl Cluster {
     }
 
     pub(crate) fn cut_power(&mut self, node: &str, seed: u64) -> Result<()> {
-        self.stage.lab_powers(Power::Off(node.into()), |lab| {
-            lab.node(node).power_cut(seed)
+        self.stage.lab_powers(Power::Off(node.into()), |nodes| {
+            nodes.node(node).power_cut(seed)
         })
     }
 
     pub(crate) fn boot(&mut self, node: &str) -> Result<()> {
         self.stage
-            .lab_powers(Power::On(node.into()), |lab| lab.node(node).boot())?;
-        self.stage.nodes.create_bridge_and_image(node);
-        dress(&mut self.stage, node, self.changes, &self.drbd_files)?;
-        self.stage.nodes.start_ssh_on(node);
-        Ok(())
+            .lab_powers(Power::On(node.into()), |nodes| nodes.try_reboot(node))?;
+        dress(&mut self.stage, node, self.changes, &self.drbd_files)
+    }
+
+    /// Boots a node unless it runs, and returns whether it was off.
+    pub(crate) fn boot_if_off(&mut self, node: &str) -> Result<bool> {
+        let is_off = !self.stage.nodes.node(node).is_running();
+        if is_off {
+            self.boot(node)?;
+        }
+        Ok(is_off)
     }
 
     /// A lost node returns: its resources are up as Secondary and in sync.
@@ -788,9 +776,7 @@ impl Cluster {
         self.stage.act("the scenario failed; state of the nodes");
         for host in hosts(self.changes).chain([CLIENT]) {
             for script in self.changes.engine.map_or(&[][..], Engine::tells) {
-                let command = Command::new("/bin/sh").args(["-c", script]).deadline(LOOK);
-                let output = self.stage.nodes.node(host).run(command);
-                let said = output.map(|output| output.stdout_text() + &output.stderr_text());
+                let said = self.stage.nodes.script_output(host, script, LOOK);
                 for line in said.unwrap_or_else(|error| error.to_string()).lines() {
                     detail!("{host:<6} | {line}");
                 }
@@ -839,12 +825,10 @@ impl Cluster {
         if service.database {
             let database = format!("{data}/..{DATABASE}");
             let read = ["in-node", "read-database", &database];
-            let command = Command::new(self.stage.program_path()).args(read);
-            let output = self
-                .stage
-                .nodes
+            let nodes = &self.stage.nodes;
+            let output = nodes
                 .node(node)
-                .run(command.deadline(PATIENCE))?;
+                .run(nodes.command("story", &read).deadline(PATIENCE))?;
             ensure!(
                 output.status.success(),
                 "{node}: {database}: {}",
@@ -950,7 +934,9 @@ fn boot_all(layer: &Path, changes: Changes) -> Result<testkit::Cluster> {
         disks.push(crate::pacemaker::disk());
     }
     let nodes = Vec::from_iter(hosts(changes).map(|host| (host, &disks[..])));
-    let builder = testkit::Cluster::builder("story", "", "")
+    let placement = changes.placement();
+    // The nodes get drbd.conf later, because `doctor` has to correct it on one of them.
+    let builder = testkit::Cluster::builder("story", "", &placement)
         .programs(&programs)
         .nodes(&nodes)
         .bystander(CLIENT)
@@ -1030,8 +1016,9 @@ fn drbd_files(stage: &mut Stage, changes: Changes) -> Result<DrbdFiles> {
             .write_file(format!("{POSTED}{path}"), text.as_bytes(), 0o600)?;
     }
     let tree = format!("{host}={POSTED}");
-    stage.doctor(
+    stage.run(
         host,
+        "doctor",
         &["--tree", &tree, "--fix-into", CORRECTED, "--drbd", drbd],
     )?;
     for why in [
@@ -1069,47 +1056,32 @@ fn drbd_version(stage: &Stage) -> Result<String> {
     Ok(String::from_utf8_lossy(&version).trim().to_owned())
 }
 
-fn dress(stage: &mut Stage, host: &str, changes: Changes, drbd_files: &DrbdFiles) -> Result<()> {
+fn write_drbd_files(stage: &Stage, node: &str, drbd_files: &DrbdFiles) -> Result<()> {
+    let node = stage.nodes.node(node);
     for (path, bytes) in drbd_files {
-        stage
-            .nodes
-            .node(host)
-            .write_file(*path, bytes.as_slice(), 0o600)?;
+        node.write_file(*path, bytes.as_slice(), 0o600)?;
     }
-    let mut arguments = vec!["dress"];
-    for (set, option) in [
-        (changes.no_fsync, "--no-fsync"),
-        (changes.full, "--full"),
-        (changes.database, "--database"),
-        (changes.chaos, "--chaos"),
-        (changes.three, "--three"),
-        (changes.watchdog, "--watchdog"),
-    ] {
-        arguments.extend(set.then_some(option));
-    }
-    if let Some(engine) = changes.engine {
-        arguments.extend([
-            "--engine",
-            engine.name(),
-            "--timeouts",
-            changes.timeouts.name(),
-        ]);
-    }
-    stage.in_node(host, &arguments)?;
+    Ok(())
+}
+
+/// Adds what the story needs to a node that the cluster has just booted and provisioned.
+fn dress(stage: &mut Stage, host: &str, changes: Changes, drbd_files: &DrbdFiles) -> Result<()> {
+    write_drbd_files(stage, host, drbd_files)?;
+    install_services(&stage.nodes, host, changes)?;
     if changes.chaos {
         stage.nodes.move_state_to_ext4(host)?;
     }
     if changes.watchdog {
-        let load = format!(
-            "modprobe softdog nowayout=0 && ln -s /dev/$(ls /sys/class/watchdog) {WATCHDOG}"
-        );
-        stage.shell(host, "load a watchdog", &load)?;
+        stage.lab_does(&format!("load a watchdog on {host}"), |nodes| {
+            nodes.try_load_watchdog(host)
+        })?;
     }
     if changes.by_hand {
         // `failover` announces the address of a container that it starts. For the rivals the kernel does.
         let announce = "echo 1 >/proc/sys/net/ipv4/conf/default/arp_notify";
-        stage.nodes.node(host).run_ok(["/bin/sh", "-c", announce])?;
+        stage.nodes.run_script(host, announce)?;
     }
+    stage.nodes.start_ssh_on(host);
     Ok(())
 }
 

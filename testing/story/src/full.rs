@@ -119,7 +119,7 @@ fn hang(cluster: &mut Cluster) -> Result<()> {
     cluster.stage.act(&format!("{still} hangs, then resumes"));
     cluster
         .stage
-        .lab_does(&format!("hang: {still}"), |lab| lab.node(still).hang())?;
+        .lab_does(&format!("hang: {still}"), |nodes| nodes.node(still).hang())?;
     for (resource, owner) in RESOURCES {
         cluster.await_status(awake, resource, "loss of the link", |status| {
             status["facts"]["drbd"]["peers"][still]["link"] != "Connected"
@@ -133,7 +133,9 @@ fn hang(cluster: &mut Cluster) -> Result<()> {
     }
     cluster
         .stage
-        .lab_does(&format!("resume: {still}"), |lab| lab.node(still).resume())?;
+        .lab_does(&format!("resume: {still}"), |nodes| {
+            nodes.node(still).resume()
+        })?;
     for (resource, owner) in RESOURCES {
         cluster
             .stage
@@ -249,10 +251,7 @@ fn split_brain(cluster: &mut Cluster) -> Result<()> {
             .node(node)
             .write_file(mark, format!("written on {node}"), 0o644)?;
     }
-    cluster.stage.lab_does("heal the replication wire", |lab| {
-        lab.wire("repl").heal_all();
-        Ok(())
-    })?;
+    cluster.stage.heal_replication()?;
     // The node that detects it first disconnects, and the other one may not have received enough to detect it as well.
     cluster.await_either(&[survivor, victim], resource, "split brain", |status| {
         status["facts"]["split_brain"].is_string()

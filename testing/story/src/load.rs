@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use serde::Serialize;
-use uml_lab::Command;
 
-use crate::cluster::{Cluster, PAIR};
+use crate::cluster::{Cluster, PAIR, other};
 use crate::engine::Engine;
 use crate::play::{PATIENCE, retry};
 use crate::result::Cause;
@@ -95,10 +94,12 @@ pub(crate) fn run(
             .shell(node, "load the CPU", &repeat(":").repeat(4))?;
     }
     let mut floods = Vec::new();
-    for (node, peer) in PAIR.into_iter().zip(["10.0.254.2", "10.0.254.1"]) {
-        let flood = Command::new(cluster.stage.program_path())
-            .args(["in-node", "flood", peer, &seconds.to_string()])
-            .deadline(Duration::from_secs(seconds) + PATIENCE);
+    for node in PAIR {
+        let peer = testkit::address(other(node));
+        let flood = cluster
+            .stage
+            .nodes
+            .command("story", &["in-node", "flood", &peer, &seconds.to_string()]);
         floods.push(cluster.stage.nodes.node(node).spawn(flood)?);
     }
     std::thread::sleep(Duration::from_secs(seconds));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde::Serialize;
-use uml_lab::{Command, EntryKind, Lab};
+use uml_lab::{EntryKind, Lab};
 
 pub use crate::automatic::await_etcd_leader;
 use crate::cluster::{CLIENT, Cluster, other};
@@ -224,20 +224,21 @@ fn place_etcd_leader(
     round: usize,
     conditions: Conditions,
 ) -> Result<()> {
-    let stage = &mut cluster.stage;
+    let mut await_leader = |arguments: &[&str]| {
+        let arguments = [&["in-node", "etcd-leader"], arguments].concat();
+        cluster.stage.run(CLIENT, "story", &arguments)
+    };
     if conditions.lose_etcd_leader {
-        return stage.in_node(CLIENT, &["etcd-leader", active]).map(drop);
+        return await_leader(&[active]);
     }
     if cluster.changes.timeouts != Timeouts::Default {
-        return stage.in_node(CLIENT, &["etcd-leader", CLIENT]).map(drop);
+        return await_leader(&[CLIENT]);
     }
     // The agents have to move it away.
     if round == 1 {
-        stage.in_node(CLIENT, &["etcd-leader", active])?;
+        await_leader(&[active])?;
     }
-    stage
-        .in_node(CLIENT, &["etcd-leader", CLIENT, "--only-wait"])
-        .map(drop)
+    await_leader(&[CLIENT, "--only-wait"])
 }
 
 /// Moves the service, then loses the node that serves, so many times each. It returns each time, and has all data again before the next loss.
@@ -265,7 +266,10 @@ pub(crate) fn run(
         cluster.stage.act(&format!(
             "failover {round} of {times}: {first} fails during writes"
         ));
-        let tell = Command::new(cluster.stage.program_path()).args(["in-node", "tell-mount"]);
+        let tell = cluster
+            .stage
+            .nodes
+            .command("story", &["in-node", "tell-mount"]);
         let tells = cluster.stage.nodes.node(second).spawn(tell)?;
         if engine.is_pacemaker() {
             pacemaker::await_rest(cluster, first)?;
@@ -273,10 +277,9 @@ pub(crate) fn run(
         if engine == Engine::Etcd {
             place_etcd_leader(cluster, first, round, conditions)?;
         }
-        let lab = &cluster.stage.nodes.lab;
-        lab.node(second)
-            .run_ok(["/bin/sh", "-c", &format!("echo {NOW} >/dev/kmsg")])?;
-        lab.note(NOW);
+        let nodes = &cluster.stage.nodes;
+        nodes.run_script(second, &format!("echo {NOW} >/dev/kmsg"))?;
+        nodes.lab.note(NOW);
         // At any moment between two of DRBD's pings.
         let ping_ms = if matches!(
             cluster.changes.timeouts,

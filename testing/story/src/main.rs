@@ -13,7 +13,6 @@ use story::engine::{Engine, Timeouts};
 use story::losses::{Conditions, await_etcd_leader, flood, tell_mount};
 use story::result::RunResult;
 use story::scenario::{Scenario, play};
-use story::stage::{Changes, dress};
 use story::transcript;
 
 /// Builds a two-node cluster on user-mode kernels and tests it under client writes: switchover, node failure, failover
@@ -124,11 +123,6 @@ enum Part {
 
 #[derive(Debug, Subcommand)]
 enum InNode {
-    /// Prepares the files and disks of a node.
-    Dress {
-        #[command(flatten)]
-        changes: Changes,
-    },
     /// Waits until the store is mounted, and says so in those messages.
     TellMount,
     /// Moves etcd's leadership to the member on a node.
@@ -169,7 +163,6 @@ fn main() -> ExitCode {
 fn run(options: &Options) -> Result<bool> {
     if let Some(Part::InNode(part)) = &options.part {
         match part {
-            InNode::Dress { changes } => dress(*changes)?,
             InNode::TellMount => tell_mount()?,
             InNode::EtcdLeader { node, only_wait } => await_etcd_leader(node, !only_wait)?,
             InNode::Flood { peer, seconds } => flood(*peer, *seconds)?,

@@ -1,7 +1,7 @@
 //! Pacemaker decides: Corosync on both nodes, the client's node gives a third vote, and the lab's power switch fences.
 
 use anyhow::{Context, Result, bail, ensure};
-use uml_lab::{Command, Disk};
+use uml_lab::Disk;
 
 use crate::automatic::{runs, signal};
 use crate::cluster::{CLIENT, Cluster, PAIR};
@@ -88,12 +88,12 @@ pub(crate) fn create(
         "crm_attribute --name stonith-enabled --update true && cibadmin --create --scope resources \
          --xml-text '<primitive id=\"power\" class=\"stonith\" type=\"fence_lab\"/>' && cd /run && {commands}"
     );
-    cluster.stage.lab_does("create the resources", |lab| {
-        let node = lab.node(first);
+    cluster.stage.lab_does("create the resources", |nodes| {
+        let node = nodes.node(first);
         for (name, text) in files {
             node.write_file(format!("/run/{name}"), *text, 0o600)?;
         }
-        node.run_ok(["/bin/sh", "-c", &script]).map(drop)
+        nodes.run_script(first, &script)
     })
 }
 
@@ -104,9 +104,7 @@ pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
         start(cluster, CLIENT, "corosync-qnetd -f -s off")?;
     }
     for node in PAIR {
-        if !cluster.stage.nodes.node(node).is_running() {
-            cluster.boot(node)?;
-        }
+        cluster.boot_if_off(node)?;
         join(cluster, node)?;
     }
     Ok(())
@@ -121,13 +119,8 @@ fn join(cluster: &mut Cluster, node: &str) -> Result<()> {
         // Without Corosync it is of no use.
         signal(cluster, node, PACEMAKER, "KILL")?;
     }
-    let failover = cluster
-        .stage
-        .nodes
-        .program("failover")
-        .display()
-        .to_string();
-    let install = format!("failover={failover}\n{INSTALL}");
+    let failover = cluster.stage.nodes.program("failover");
+    let install = format!("failover={}\n{INSTALL}", failover.display());
     let votes = if third_vote(cluster) {
         THIRD_VOTE
     } else {
@@ -137,11 +130,11 @@ fn join(cluster: &mut Cluster, node: &str) -> Result<()> {
     let conf = CONF.replace("{token}", &token).replace("{votes}", votes);
     cluster
         .stage
-        .lab_does(&format!("install Pacemaker on {node}"), |lab| {
-            let node = lab.node(node);
-            node.write_file("/etc/corosync/corosync.conf", conf.as_str(), 0o644)?;
-            node.write_file("/usr/sbin/fence_lab", FENCE, 0o755)?;
-            node.run_ok(["/bin/sh", "-c", &install]).map(drop)
+        .lab_does(&format!("install Pacemaker on {node}"), |nodes| {
+            let machine = nodes.node(node);
+            machine.write_file("/etc/corosync/corosync.conf", conf.as_str(), 0o644)?;
+            machine.write_file("/usr/sbin/fence_lab", FENCE, 0o755)?;
+            nodes.run_script(node, &install)
         })?;
     if !runs(cluster, node, COROSYNC)? {
         // The loss of a member goes into the kernel's log, which the lab has with its time.
@@ -179,13 +172,7 @@ fn start(cluster: &mut Cluster, node: &str, command: &str) -> Result<()> {
 }
 
 fn run(cluster: &Cluster, node: &str, script: &str) -> Result<String> {
-    let command = Command::new("/bin/sh").args(["-c", script]);
-    let output = cluster
-        .stage
-        .nodes
-        .node(node)
-        .run(command.deadline(PATIENCE))?;
-    Ok(output.stdout_text() + &output.stderr_text())
+    Ok(cluster.stage.nodes.script_output(node, script, PATIENCE)?)
 }
 
 /// What Pacemaker shows on a node.

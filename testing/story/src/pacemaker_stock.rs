@@ -48,8 +48,7 @@ pub(crate) fn begin(cluster: &mut Cluster, resource: &str, first: &str) -> Resul
 /// Boots every node that is off, and starts what should run and does not.
 pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
     for node in PAIR {
-        if !cluster.stage.nodes.node(node).is_running() {
-            cluster.boot(node)?;
+        if cluster.boot_if_off(node)? {
             install(cluster, node)?;
         }
     }
@@ -58,9 +57,10 @@ pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
 
 fn install(cluster: &mut Cluster, node: &str) -> Result<()> {
     let what = format!("install the agents that others use on {node}");
-    cluster.stage.lab_does(&what, |lab| {
-        let node = lab.node(node);
-        node.write_file("/usr/lib/ocf/resource.d/story/lxc", AGENT, 0o755)?;
-        node.run_ok(["/bin/sh", "-c", INSTALL]).map(drop)
+    cluster.stage.lab_does(&what, |nodes| {
+        nodes
+            .node(node)
+            .write_file("/usr/lib/ocf/resource.d/story/lxc", AGENT, 0o755)?;
+        nodes.run_script(node, INSTALL)
     })
 }

@@ -2,7 +2,6 @@
 
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Read};
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -11,7 +10,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use testkit::{Effect, Fault, NodeFault};
-use uml_lab::{Child, Command, Lab};
+use uml_lab::Child;
 
 /// How long one program may take before the demo fails; long, because a slow machine is not an
 /// error.
@@ -56,7 +55,6 @@ pub struct Stage {
     begin: Instant,
     steps: Vec<Step>,
     acts: Mutex<Vec<(u64, String)>>,
-    program: PathBuf,
 }
 
 /// A program that runs in a node.
@@ -131,9 +129,8 @@ impl std::fmt::Display for Refused {
 }
 
 impl Stage {
-    /// Takes over the nodes. The project's programs are in the directory of the running one.
+    /// Takes over the nodes, which began to boot at `begin`.
     pub fn new(nodes: testkit::Cluster, begin: Instant) -> Result<Self> {
-        let program = std::env::current_exe().context("finding this program")?;
         for tool in ["failover", "doctor"].map(|name| nodes.program(name)) {
             if !tool.exists() {
                 bail!(
@@ -147,16 +144,9 @@ impl Stage {
             begin,
             steps: Vec::new(),
             acts: Mutex::default(),
-            program,
         };
         stage.note("lab", BOOT_ALL, None, begin, begin.elapsed());
         Ok(stage)
-    }
-
-    /// The path of this program, on the host and in the nodes.
-    #[must_use]
-    pub fn program_path(&self) -> &Path {
-        &self.program
     }
 
     /// Announces the next act.
@@ -183,21 +173,21 @@ impl Stage {
     pub fn lab_does<T>(
         &mut self,
         what: &str,
-        act: impl FnOnce(&Lab) -> Result<T, uml_lab::Error>,
-    ) -> Result<T> {
+        act: impl FnOnce(&testkit::Cluster) -> uml_lab::Result<T>,
+    ) -> Result<()> {
         let start = Instant::now();
         detail!("lab    * {what}");
-        let result = act(&self.nodes.lab).with_context(|| what.to_owned());
+        let result = act(&self.nodes).with_context(|| what.to_owned());
         self.note("lab", what, None, start, start.elapsed());
-        result
+        result.map(drop)
     }
 
     /// [`Self::lab_does`] for an operation that powers a node off or on.
-    pub fn lab_powers<T>(
+    pub fn lab_powers(
         &mut self,
         power: Power,
-        act: impl FnOnce(&Lab) -> Result<T, uml_lab::Error>,
-    ) -> Result<T> {
+        act: impl FnOnce(&testkit::Cluster) -> uml_lab::Result<()>,
+    ) -> Result<()> {
         let what = match &power {
             Power::Off(node) => format!("{node} loses power"),
             Power::On(node) => format!("{node} is switched on"),
@@ -211,10 +201,7 @@ impl Stage {
 
     /// Injects a named fault, and records it.
     pub fn inject(&mut self, fault: &Fault) -> Result<()> {
-        let start = Instant::now();
-        detail!("lab    * {fault}");
-        let result = self.nodes.inject(fault).with_context(|| fault.to_string());
-        self.note("lab", &fault.to_string(), None, start, start.elapsed());
+        let result = self.lab_does(&fault.to_string(), |nodes| nodes.inject(fault));
         if let (Effect::Node(node, NodeFault::Crash | NodeFault::PowerCut { .. }), Some(step)) =
             (&fault.effect, self.steps.last_mut())
         {
@@ -225,24 +212,35 @@ impl Stage {
 
     /// Ends all named faults. A node that is off stays off.
     pub fn repair(&mut self) -> Result<()> {
-        let (start, what) = (Instant::now(), "repair the faults");
-        detail!("lab    * {what}");
-        let result = self.nodes.repair_all().context(what);
-        self.note("lab", what, None, start, start.elapsed());
-        result
+        self.lab_does("repair the faults", testkit::Cluster::repair_all)
+    }
+
+    /// Cuts the replication network between all nodes.
+    pub fn cut_replication(&mut self) -> Result<()> {
+        self.lab_does("cut the replication wire", |nodes| {
+            nodes.lab.wire("repl").cut_all();
+            Ok(())
+        })
+    }
+
+    /// Repairs the replication network.
+    pub fn heal_replication(&mut self) -> Result<()> {
+        self.lab_does("heal the replication wire", |nodes| {
+            nodes.lab.wire("repl").heal_all();
+            Ok(())
+        })
     }
 
     /// Runs a shell script in a node, which must succeed, and records it as `what`.
     pub fn shell(&mut self, node: &str, what: &str, script: &str) -> Result<()> {
-        let command = Command::new("/bin/sh").args(["-c", script]);
-        self.lab_does(&format!("{what} on {node}"), |lab| {
-            lab.node(node).run_ok(command.deadline(PATIENCE)).map(drop)
+        self.lab_does(&format!("{what} on {node}"), |nodes| {
+            nodes.run_script(node, script)
         })
     }
 
     /// Starts `failover` in a node.
     pub fn begin_failover(&self, node: &str, arguments: &[&str]) -> Result<Running> {
-        self.begin_program(node, "failover", &[&["--json"], arguments].concat())
+        self.begin(node, "failover", &[&["--json"], arguments].concat())
     }
 
     /// Runs `failover` in a node, and expects the exit status `exit`.
@@ -278,53 +276,15 @@ impl Stage {
         Ok(())
     }
 
-    /// Runs `doctor` in a node; no error may remain.
-    pub fn doctor(&mut self, node: &str, arguments: &[&str]) -> Result<String> {
-        let running = self.begin_program(node, "doctor", arguments)?;
-        self.finish(running, 0)
-    }
-
     /// Starts `failover-agent` in a node, as its unit does. It runs until the node is lost.
     pub fn begin_agent(&self, node: &str, arguments: &[&str]) -> Result<()> {
-        self.begin_program(node, "failover-agent", arguments)
-            .map(drop)
+        self.begin(node, "failover-agent", arguments).map(drop)
     }
 
-    /// Runs a command of `failover-agent` in a node.
-    pub fn agent(&mut self, node: &str, arguments: &[&str]) -> Result<String> {
-        let running = self.begin_program(node, "failover-agent", arguments)?;
-        self.finish(running, 0)
-    }
-
-    /// What the agent of a node knows, does and waits for, as JSON.
-    pub fn ask_agent(&self, node: &str) -> Result<String> {
-        let command = Command::new(self.nodes.program("failover-agent"))
-            .arg("status")
-            .deadline(PATIENCE);
-        Ok(self.nodes.node(node).run(command)?.stdout_text())
-    }
-
-    /// Starts a script in a node.
-    pub fn begin_script(&self, node: &str, script: &str, arguments: &[&str]) -> Result<Running> {
-        let name = Path::new(script).file_name().unwrap_or_default();
-        self.begin(node, Path::new(script), &name.to_string_lossy(), arguments)
-    }
-
-    /// Runs a script in a node.
-    pub fn script(&mut self, node: &str, script: &str, arguments: &[&str]) -> Result<String> {
-        let running = self.begin_script(node, script, arguments)?;
-        self.finish(running, 0)
-    }
-
-    /// Runs this program itself in a node.
-    pub fn in_node(&mut self, node: &str, arguments: &[&str]) -> Result<String> {
-        let running = self.begin(
-            node,
-            &self.program,
-            "story",
-            &[&["in-node"], arguments].concat(),
-        )?;
-        self.finish(running, 0)
+    /// Runs a program in a node, as [`Self::begin`] starts it. It must succeed.
+    pub fn run(&mut self, node: &str, program: &str, arguments: &[&str]) -> Result<()> {
+        let running = self.begin(node, program, arguments)?;
+        self.finish(running, 0).map(drop)
     }
 
     /// Waits for a program, expects `exit`, and records the steps; returns its output.
@@ -392,18 +352,16 @@ impl Stage {
         steps
     }
 
-    fn begin_program(&self, node: &str, name: &str, arguments: &[&str]) -> Result<Running> {
-        self.begin(node, &self.nodes.program(name), name, arguments)
-    }
-
-    fn begin(&self, node: &str, program: &Path, name: &str, arguments: &[&str]) -> Result<Running> {
+    /// Starts a program in a node: one of the project's by its name, or another by its absolute path.
+    pub fn begin(&self, node: &str, program: &str, arguments: &[&str]) -> Result<Running> {
+        let name = program.rsplit('/').next().unwrap_or(program);
         let what = format!("{name} {}", arguments.join(" ").replace("--json ", ""));
         detail!("{node:<6} $ {what}");
         let begin = Instant::now();
         let child = self
             .nodes
             .node(node)
-            .spawn(Command::new(program).args(arguments).deadline(PATIENCE))
+            .spawn(self.nodes.command(program, arguments))
             .with_context(|| format!("{node}: {what}"))?;
         let heard = Arc::<Mutex<Captured>>::default();
         let readers = [child.stdout(), child.stderr()]

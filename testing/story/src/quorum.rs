@@ -8,9 +8,7 @@ use crate::cluster::{CLIENT, Cluster, PAIR};
 /// Boots every node that is off, and starts what should run and does not.
 pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
     for node in PAIR {
-        if !cluster.stage.nodes.node(node).is_running() {
-            cluster.boot(node)?;
-        }
+        cluster.boot_if_off(node)?;
     }
     automatic::start_agents(cluster)
 }

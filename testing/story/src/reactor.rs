@@ -25,9 +25,7 @@ pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
         .context("RIVAL_REACTOR must name the program drbd-reactor")?;
     for name in PAIR {
         let node = cluster.stage.nodes.node(name);
-        if !node.is_running() {
-            cluster.boot(name)?;
-        }
+        cluster.boot_if_off(name)?;
         if !runs(cluster, name, "drbd-reactor")? {
             let program = std::fs::read(&path).with_context(|| format!("RIVAL_REACTOR: {path}"))?;
             node.write_file("/opt/story/drbd-reactor", program, 0o755)?;

@@ -253,10 +253,7 @@ fn protocol_a(cluster: &mut Cluster) -> Result<()> {
     cluster.stage.act(&format!(
         "the replication link fails, then {lost}; protocol A"
     ));
-    cluster.stage.lab_does("cut the replication wire", |lab| {
-        lab.wire("repl").cut_all();
-        Ok(())
-    })?;
+    cluster.stage.cut_replication()?;
     cluster.writes(40)?;
     cluster.kill(lost)?;
     let target = other(lost);

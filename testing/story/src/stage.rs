@@ -1,15 +1,10 @@
 //! What must exist in a node before the story begins: the files that an operator would provide, and the
 //! container's root file system.
-//!
-//! This part of the program runs *in* the nodes: they can see the host's files, so the demo starts
-//! itself there.
 
-use std::fs;
-use std::io::ErrorKind;
-use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use testkit::WATCHDOG;
 
 use crate::engine::{Engine, Timeouts};
 
@@ -20,9 +15,6 @@ pub const RECORDER: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/recorder")
 
 /// The path of the workload program in a node.
 pub const WORKLOAD_PATH: &str = "/opt/story/workload";
-
-/// The placement file in a node.
-pub(crate) const PLACEMENT_PATH: &str = "/etc/ha-failover/placement.toml";
 
 /// A container and its service.
 #[derive(Clone, Copy, Debug)]
@@ -140,51 +132,35 @@ const DRBD_CONF_QUORUM: &str = include_str!("../stage/drbd-quorum.conf");
 const CONTAINER: &str = include_str!("../stage/container.conf");
 
 /// The differences from the standard story.
-#[derive(Clone, Copy, Debug, Default, clap::Args)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Changes {
     /// The workload acknowledges records without making them durable.
-    #[arg(long)]
     pub no_fsync: bool,
     /// Prepare the full story: both resources, all services.
-    #[arg(long)]
     pub full: bool,
     /// The first store has a database as well.
-    #[arg(long)]
     pub database: bool,
     /// Prepare the story with three nodes.
-    #[arg(long)]
     pub three: bool,
     /// Have this decide about the store.
-    #[arg(long)]
     pub engine: Option<Engine>,
     /// Nothing can switch a node off. Each has a watchdog instead.
-    #[arg(long)]
     pub watchdog: bool,
     /// Replicate with protocol A instead of C.
-    #[arg(skip)]
     pub protocol_a: bool,
     /// Use the post's drbd.conf without the corrections by `doctor`.
-    #[arg(skip)]
     pub as_posted: bool,
-    /// At a power cut, disks lose data that was not flushed; only matters for the lab.
-    #[arg(skip)]
+    /// At a power cut, disks lose data that was not flushed.
     pub power_cut: bool,
     /// Prepare for random faults.
-    #[arg(long)]
     pub chaos: bool,
-    /// The replaced tools exist, for moving a store by hand; only matters for the lab.
-    #[arg(skip)]
+    /// The replaced tools exist, for moving a store by hand.
     pub by_hand: bool,
     /// Takeovers or moves by an engine are timed.
-    #[arg(skip)]
     pub timed: bool,
     /// How soon a node is missed.
-    #[arg(long, default_value = "patient")]
     pub timeouts: Timeouts,
 }
-
-/// A link to the watchdog in software. The kernel of a node has taken the usual name for one of its own.
-pub(crate) const WATCHDOG: &str = "/dev/softdog";
 
 impl Changes {
     /// The services on this stage.
@@ -312,62 +288,43 @@ pub fn posted(changes: Changes) -> [(&'static str, String); 2] {
     ]
 }
 
-/// Creates everything except for DRBD's files on this node.
-pub fn dress(changes: Changes) -> Result<()> {
-    let placement = changes.placement();
-    for (path, content, mode) in [
-        (PLACEMENT_PATH, placement.as_bytes(), 0o644),
-        (WORKLOAD_PATH, WORKLOAD, 0o755),
-    ] {
-        write(Path::new(path), content, mode)?;
-    }
-    let program = std::env::current_exe().context("finding this program")?;
-    let programs = program.parent().context("a program has a directory")?;
+/// Gives a node the containers' configurations and root file systems, the mount points, and the post's disk names.
+pub(crate) fn install_services(
+    nodes: &testkit::Cluster,
+    host: &str,
+    changes: Changes,
+) -> Result<()> {
+    let node = nodes.node(host);
+    let story = nodes.program("story");
+    let programs = story.parent().context("a program has a directory")?;
+    let mut script = "mkdir -p".to_owned();
     for service in changes.services() {
         let config = service.configuration(programs, changes);
-        write(Path::new(&service.config()), config.as_bytes(), 0o644)?;
+        node.write_file(service.config(), config, 0o644)?;
         let rootfs = service.rootfs();
-        let rootfs = Path::new(&rootfs);
         if !service.database {
-            write(&rootfs.join("sbin/init"), WORKLOAD, 0o755)?;
+            node.write_file(format!("{rootfs}/sbin/init"), WORKLOAD, 0o755)?;
         }
         for directory in ["data", "dev", "proc", "sys", "tmp"] {
-            let path = rootfs.join(directory);
-            fs::create_dir_all(&path).with_context(|| path.display().to_string())?;
+            script += &format!(" {rootfs}/{directory}");
         }
-        // The operator creates the mount point, once, on both nodes.
-        fs::create_dir_all(service.mount).context(service.mount)?;
+        script += &format!(" {}", service.mount);
     }
-
     // The post uses the names of a SCSI disk and its first partition. The short story has no
     // partitions, so the name of the first partition leads to the whole disk.
-    let mut links = vec![("/dev/sdb1", "/dev/ubda"), ("/dev/sdc1", "/dev/ubdb")];
-    if changes.full {
-        links = vec![
-            ("/dev/sdb", "/dev/ubda"),
-            ("/dev/sdb1", "/dev/ubda1"),
-            ("/dev/sdc", "/dev/ubdb"),
-            ("/dev/sdc1", "/dev/ubdb1"),
-        ];
-    }
-    for (name, disk) in links {
-        match symlink(disk, name) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-                return Err(error).with_context(|| format!("linking {name} to {disk}"));
-            }
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
-fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
-    let write = || {
-        if let Some(directory) = path.parent() {
-            fs::create_dir_all(directory)?;
-        }
-        fs::write(path, content)?;
-        fs::set_permissions(path, fs::Permissions::from_mode(mode))
+    let links: &[_] = if changes.full {
+        &[
+            ("sdb", "ubda"),
+            ("sdb1", "ubda1"),
+            ("sdc", "ubdb"),
+            ("sdc1", "ubdb1"),
+        ]
+    } else {
+        &[("sdb1", "ubda"), ("sdc1", "ubdb")]
     };
-    write().with_context(|| path.display().to_string())
+    for (name, disk) in links {
+        script += &format!(" && ln -sf /dev/{disk} /dev/{name}");
+    }
+    nodes.run_script(host, &script)?;
+    Ok(())
 }
