@@ -1,4 +1,4 @@
-//! The cluster of the story, with its services and clients.
+//! The services of the story, their clients, and the verdict so far. The nodes are a [`testkit::Cluster`].
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -8,17 +8,16 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 use tools::picture;
-use uml_lab::{Disk, Lab};
 
 use crate::chaos::Tally;
 use crate::client::Client;
 use crate::engine::Engine;
 use crate::losses::Losses;
 use crate::play::{PATIENCE, Power, Stage, retry};
+use crate::provision::{DrbdFiles, boot_all, drbd_files, dress, write_drbd_files};
+use crate::recorder::{foreign_calls, prove_recorder, recorder_layer};
 use crate::result::{Cause, Downtime, RunResult};
-use crate::stage::{
-    Changes, DATABASE, RECORDER, Service, WORKLOAD, WORKLOAD_PATH, install_services, posted,
-};
+use crate::stage::{Changes, DATABASE, Service, WORKLOAD, WORKLOAD_PATH};
 use crate::verdict::{History, Verdict};
 
 /// The nodes that can serve the stores. Most stories use the first two.
@@ -38,13 +37,6 @@ const TIMED: Duration = Duration::from_millis(100);
 const ANSWERS: Duration = Duration::from_secs(3);
 /// How long a node may take to report its state after the story has failed.
 const LOOK: Duration = Duration::from_secs(60);
-/// The recorder's directory, which survives the node.
-const FOREIGN: &str = "/var/lib/foreign-tools";
-
-/// The post's files in a node, which `doctor` reads, and the directory for its corrected ones.
-const POSTED: &str = "/root/posted";
-const CORRECTED: &str = "/root/corrected";
-
 /// The commands of the post, for moving a store by hand, and their path in a node.
 const BY_HAND: &[u8] = include_bytes!("../rival/by-hand");
 const BY_HAND_PATH: &str = "/opt/story/by-hand";
@@ -53,43 +45,8 @@ const BY_HAND_PATH: &str = "/opt/story/by-hand";
 const FLOOR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/rival/floor.c");
 const FLOOR_PATH: &str = "/opt/story/floor";
 
-/// The programs that the project replaces; in the nodes of the story, the recorder takes the place of each.
-const REPLACED: [&str; 28] = [
-    "usr/sbin/drbdadm",
-    "usr/sbin/drbdsetup",
-    "usr/sbin/drbdmeta",
-    "usr/sbin/drbdmon",
-    "usr/bin/btrfs",
-    "usr/bin/btrfs-convert",
-    "usr/bin/btrfstune",
-    "usr/bin/lxc-attach",
-    "usr/bin/lxc-autostart",
-    "usr/bin/lxc-cgroup",
-    "usr/bin/lxc-checkpoint",
-    "usr/bin/lxc-config",
-    "usr/bin/lxc-console",
-    "usr/bin/lxc-copy",
-    "usr/bin/lxc-create",
-    "usr/bin/lxc-destroy",
-    "usr/bin/lxc-device",
-    "usr/bin/lxc-execute",
-    "usr/bin/lxc-freeze",
-    "usr/bin/lxc-info",
-    "usr/bin/lxc-ls",
-    "usr/bin/lxc-monitor",
-    "usr/bin/lxc-snapshot",
-    "usr/bin/lxc-start",
-    "usr/bin/lxc-stop",
-    "usr/bin/lxc-unfreeze",
-    "usr/bin/lxc-update-config",
-    "usr/bin/lxc-wait",
-];
-
 /// The resources, and the node that each belongs to while both nodes are up.
 pub(crate) const RESOURCES: [(&str, &str); 2] = [("r0", HOSTS[0]), ("r1", HOSTS[1])];
-
-/// The files that configure DRBD, by their paths.
-type DrbdFiles = Vec<(&'static str, Vec<u8>)>;
 
 /// The records of each writer in a store.
 type Records = BTreeMap<u32, Vec<u8>>;
@@ -123,7 +80,7 @@ pub(crate) struct Cluster {
 }
 
 /// The nodes in this story that can serve the stores.
-fn hosts(changes: Changes) -> impl Iterator<Item = &'static str> {
+pub(crate) fn hosts(changes: Changes) -> impl Iterator<Item = &'static str> {
     let count = if changes.three { 3 } else { 2 };
     HOSTS.into_iter().take(count)
 }
@@ -913,62 +870,6 @@ impl Cluster {
     }
 }
 
-fn recorder_layer() -> Result<TempDir> {
-    let layer = tempfile::tempdir().context("making a directory for the recorder")?;
-    for program in REPLACED {
-        let path = layer.path().join(program);
-        let directory = path.parent().context("a program has a directory")?;
-        std::fs::create_dir_all(directory).context("making the recorder's directories")?;
-        std::fs::write(&path, RECORDER).context("writing the recorder")?;
-        let executable = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-        std::fs::set_permissions(&path, executable).context("making it executable")?;
-    }
-    Ok(layer)
-}
-
-fn boot_all(layer: &Path, changes: Changes) -> Result<testkit::Cluster> {
-    let program = std::env::current_exe().context("finding this program")?;
-    let programs = program.with_file_name("");
-    let mut disks = vec![disk(changes); 1 + usize::from(changes.two_stores())];
-    if changes.engine.is_some_and(Engine::is_pacemaker) {
-        disks.push(crate::pacemaker::disk());
-    }
-    let nodes = Vec::from_iter(hosts(changes).map(|host| (host, &disks[..])));
-    let placement = changes.placement();
-    // The nodes get drbd.conf later, because `doctor` has to correct it on one of them.
-    let builder = testkit::Cluster::builder("story", "", &placement)
-        .programs(&programs)
-        .nodes(&nodes)
-        .bystander(CLIENT)
-        .client_network()
-        .replication_mtu(1500)
-        .memory(changes.engine.map_or("512M", |_| "768M"))
-        .keep(&[FOREIGN])
-        .packages(&testkit::SSH)
-        .packages(changes.engine.map_or(&[], Engine::packages))
-        .packages(if changes.chaos {
-            &["e2fsprogs", "iproute2"]
-        } else {
-            &[]
-        });
-    let builder = if changes.by_hand {
-        builder.packages(&["drbd-utils"])
-    } else {
-        builder.layer(layer)
-    };
-    builder.boot().context("no lab can start here")
-}
-
-fn disk(changes: Changes) -> Disk {
-    let disk = Disk::new("192M");
-    let disk = if changes.power_cut {
-        disk.power_cut()
-    } else {
-        disk
-    };
-    if changes.chaos { disk.faults() } else { disk }
-}
-
 fn serves(status: &Value) -> bool {
     let running = status["facts"]["containers"]
         .as_object()
@@ -978,139 +879,4 @@ fn serves(status: &Value) -> bool {
                 .any(|container| container["state"] == "running")
         });
     status["facts"]["drbd"]["role"] == "Primary" && running
-}
-
-/// DRBD's files for all nodes: those of the post, corrected by `doctor` unless the story needs the originals.
-fn drbd_files(stage: &mut Stage, changes: Changes) -> Result<DrbdFiles> {
-    let version = drbd_version(stage)?;
-    let drbd = if version.starts_with("8.") {
-        "8.4"
-    } else {
-        "9"
-    };
-    detail!("lab    * the kernel of the nodes has DRBD {version}");
-    ensure!(
-        drbd == "9" || !(changes.three || changes.client_votes()),
-        "DRBD {version} connects two nodes, and three take DRBD 9: name a kernel and its modules that have it with LAB_KERNEL and LAB_MODULES"
-    );
-    let posted = posted(changes);
-    if changes.as_posted {
-        detail!("lab    * sabotage: drbd.conf stays uncorrected, without fencing");
-        if changes.protocol_a {
-            detail!(
-                "lab    *   and with protocol A, which DRBD takes only without fencing resource-and-stonith"
-            );
-        }
-    }
-    // With a quorum there is nothing of the post to correct.
-    if changes.as_posted || changes.client_votes() {
-        let bytes = posted.map(|(path, text)| (path, text.into_bytes()));
-        return Ok(bytes.into());
-    }
-    stage.act("doctor checks and corrects the example drbd.conf");
-    let host = HOSTS[0];
-    for (path, text) in &posted {
-        stage
-            .nodes
-            .node(host)
-            .write_file(format!("{POSTED}{path}"), text.as_bytes(), 0o600)?;
-    }
-    let tree = format!("{host}={POSTED}");
-    stage.run(
-        host,
-        "doctor",
-        &["--tree", &tree, "--fix-into", CORRECTED, "--drbd", drbd],
-    )?;
-    for why in [
-        "fencing: the example has none, so its Primary keeps writing after a link failure, and a later",
-        "  failover silently loses those writes. Now I/O is suspended until the peer returns or is fenced.",
-        "fence-peer: the handler that tells the kernel whether the peer is fenced.",
-        "become-primary-on: a start script would promote by it, with data that may be old.",
-        "degr-wfc-timeout, r1's device, syncer: waits in the wrong order, one resource with two",
-        "  minors, a section that DRBD 9 refuses.",
-        "all nodes get the corrected files",
-    ] {
-        detail!("lab    * {why}");
-    }
-    let read = |(path, _): &(&'static str, String)| {
-        let bytes = stage
-            .nodes
-            .node(host)
-            .read_file(format!("{CORRECTED}/{host}{path}"))?;
-        Ok((*path, bytes))
-    };
-    let files: DrbdFiles = posted.iter().map(read).collect::<Result<_>>()?;
-    let fenced = files
-        .iter()
-        .any(|(_, bytes)| String::from_utf8_lossy(bytes).contains("fencing resource-and-stonith;"));
-    ensure!(fenced, "doctor has not written fencing into drbd.conf");
-    Ok(files)
-}
-
-/// The DRBD version of the nodes' kernel. The client has the same kernel; on the others `failover` loads the module.
-fn drbd_version(stage: &Stage) -> Result<String> {
-    let client = stage.nodes.node(CLIENT);
-    let helper = stage.nodes.program("drbd-helper");
-    client.load_module("drbd", [format!("usermode_helper={}", helper.display())])?;
-    let version = client.read_file("/sys/module/drbd/version")?;
-    Ok(String::from_utf8_lossy(&version).trim().to_owned())
-}
-
-fn write_drbd_files(stage: &Stage, node: &str, drbd_files: &DrbdFiles) -> Result<()> {
-    let node = stage.nodes.node(node);
-    for (path, bytes) in drbd_files {
-        node.write_file(*path, bytes.as_slice(), 0o600)?;
-    }
-    Ok(())
-}
-
-/// Adds what the story needs to a node that the cluster has just booted and provisioned.
-fn dress(stage: &mut Stage, host: &str, changes: Changes, drbd_files: &DrbdFiles) -> Result<()> {
-    write_drbd_files(stage, host, drbd_files)?;
-    install_services(&stage.nodes, host, changes)?;
-    if changes.chaos {
-        stage.nodes.move_state_to_ext4(host)?;
-    }
-    if changes.watchdog {
-        stage.lab_does(&format!("load a watchdog on {host}"), |nodes| {
-            nodes.try_load_watchdog(host)
-        })?;
-    }
-    if changes.by_hand {
-        // `failover` announces the address of a container that it starts. For the rivals the kernel does.
-        let announce = "echo 1 >/proc/sys/net/ipv4/conf/default/arp_notify";
-        stage.nodes.run_script(host, announce)?;
-    }
-    stage.nodes.start_ssh_on(host);
-    Ok(())
-}
-
-/// If the recorder did not work, the verdict could never find a call.
-fn prove_recorder(stage: &Stage, changes: Changes) -> Result<()> {
-    for host in hosts(changes) {
-        let node = stage.nodes.node(host);
-        let output = node.run(["drbdsetup", "status"])?;
-        let seen = recorded_calls(&stage.nodes.lab, host)?;
-        ensure!(
-            output.status.code() == Some(127) && seen == "drbdsetup status\n",
-            "{host}: the recorder does not work: {:?}, {seen:?}",
-            output.status
-        );
-        node.write_file(format!("{FOREIGN}/called"), b"", 0o644)?;
-    }
-    detail!("lab    * drbd*, lxc-* and btrfs are replaced by a recorder, which was tried");
-    Ok(())
-}
-
-fn recorded_calls(lab: &Lab, host: &str) -> Result<String> {
-    let bytes = lab.node(host).read_file(format!("{FOREIGN}/called"))?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
-}
-
-fn foreign_calls(lab: &Lab, host: &str) -> Result<String> {
-    let text = recorded_calls(lab, host)?;
-    for line in text.lines() {
-        crate::transcript::show(&format!("{host:<6} ! foreign tool called: {line}"));
-    }
-    Ok(text)
 }

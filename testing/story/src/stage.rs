@@ -10,8 +10,6 @@ use crate::engine::{Engine, Timeouts};
 
 /// The workload program, linked statically.
 pub const WORKLOAD: &[u8] = tools::workload::PROGRAM;
-/// The program that takes the place of every tool that must not be called.
-pub const RECORDER: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/recorder"));
 
 /// The path of the workload program in a node.
 pub const WORKLOAD_PATH: &str = "/opt/story/workload";
