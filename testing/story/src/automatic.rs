@@ -9,11 +9,11 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use testkit::PLACEMENT_FILE;
 
-use crate::cluster::{CLIENT, Cluster, PAIR, RESOURCES, other};
 use crate::engine::Engine;
 use crate::play::{PATIENCE, retry};
 use crate::result::Cause;
 use crate::stage::without_fence;
+use crate::story::{CLIENT, PAIR, RESOURCES, Story, other};
 
 /// The nodes with a member of etcd, and its addresses.
 const MEMBERS: [(&str, &str); 3] = [
@@ -30,92 +30,90 @@ pub(crate) const ETCD: &str = "etcd";
 const SILENCE: Duration = Duration::from_secs(30);
 
 /// A node is lost and returns, the service is moved, etcd is lost, and the node that serves is cut off.
-pub(crate) fn run(cluster: &mut Cluster, resource: &'static str) -> Result<()> {
-    let first = Engine::Etcd.begin(cluster, resource)?;
+pub(crate) fn run(story: &mut Story, resource: &'static str) -> Result<()> {
+    let first = Engine::Etcd.begin(story, resource)?;
     let second = other(first);
 
-    cluster.stage.act(&format!(
+    story.stage.act(&format!(
         "{first} crashes during writes: automatic failover"
     ));
-    let marks = cluster.marks();
-    cluster.kill(first)?;
-    cluster.served_by(resource, second)?;
-    cluster.note_gaps(&marks, Cause::NodeLoss, &[resource]);
-    cluster.note_unanswered(&marks);
-    return_of(cluster, first, second)?;
+    let marks = story.marks();
+    story.kill(first)?;
+    story.served_by(resource, second)?;
+    story.note_gaps(&marks, Cause::NodeLoss, &[resource]);
+    story.note_unanswered(&marks);
+    return_of(story, first, second)?;
 
-    cluster
-        .stage
-        .act(&format!("switchover: {second} -> {first}"));
-    let marks = cluster.marks();
-    cluster
+    story.stage.act(&format!("switchover: {second} -> {first}"));
+    let marks = story.marks();
+    story
         .stage
         .run(second, AGENT, &["switch", resource, "--to", first])?;
-    cluster.served_by(resource, first)?;
-    cluster.note_gaps(&marks, Cause::Planned, &[resource]);
-    await_both(cluster, first)?;
+    story.served_by(resource, first)?;
+    story.note_gaps(&marks, Cause::Planned, &[resource]);
+    await_both(story, first)?;
 
-    cluster
+    story
         .stage
         .act("two of three members of etcd hang for longer than a lease: the service continues");
     for node in [second, CLIENT] {
-        signal(cluster, node, ETCD, "STOP")?;
+        signal(story, node, ETCD, "STOP")?;
     }
     let begun = Instant::now();
     while begun.elapsed() < SILENCE {
-        cluster.writes(100)?;
+        story.writes(100)?;
         sleep(Duration::from_secs(2));
     }
     ensure!(
-        shown(cluster, first, resource)?["engine"].is_string(),
+        shown(story, first, resource)?["engine"].is_string(),
         "etcd was not missed"
     );
     for node in [second, CLIENT] {
-        signal(cluster, node, ETCD, "CONT")?;
+        signal(story, node, ETCD, "CONT")?;
     }
-    await_both(cluster, first)?;
+    await_both(story, first)?;
 
-    cluster
+    story
         .stage
         .act(&format!("the active node {first} is isolated"));
-    let marks = cluster.marks();
+    let marks = story.marks();
     let isolation = format!("isolation {first}")
         .parse()
         .map_err(anyhow::Error::msg)?;
-    cluster.stage.inject(&isolation)?;
-    cluster.await_held(resource)?;
-    cluster.served_by(resource, second)?;
-    cluster.note_gaps(&marks, Cause::NodeLoss, &[resource]);
-    cluster.stage.repair()?;
+    story.stage.inject(&isolation)?;
+    story.await_held(resource)?;
+    story.served_by(resource, second)?;
+    story.note_gaps(&marks, Cause::NodeLoss, &[resource]);
+    story.stage.repair()?;
     ensure!(
-        !cluster.stage.nodes.node(first).is_running(),
+        !story.stage.nodes.node(first).is_running(),
         "{first} was not switched off before {second} began to serve"
     );
-    return_of(cluster, first, second)?;
+    return_of(story, first, second)?;
 
-    cluster.writes(300)?;
-    cluster.read_stores()?;
-    cluster
+    story.writes(300)?;
+    story.read_stores()?;
+    story
         .stage
         .act("one more switchover, to verify the second replica");
-    cluster
+    story
         .stage
         .run(second, AGENT, &["switch", resource, "--to", first])?;
-    cluster.served_by(resource, first)?;
-    let enough = 2000_usize.saturating_sub(cluster.acknowledged());
-    cluster.writes(enough.max(100))
+    story.served_by(resource, first)?;
+    let enough = 2000_usize.saturating_sub(story.acknowledged());
+    story.writes(enough.max(100))
 }
 
 /// The kernel of the node that serves gets a false answer about its lost standby, so it acknowledges writes that are
 /// only here. Then the standby takes over.
-pub(crate) fn false_answer(cluster: &mut Cluster, resource: &'static str) -> Result<()> {
+pub(crate) fn false_answer(story: &mut Story, resource: &'static str) -> Result<()> {
     const LIAR: &str = "/run/liar";
-    let first = Engine::Etcd.begin(cluster, resource)?;
-    cluster.stage.act(&format!(
+    let first = Engine::Etcd.begin(story, resource)?;
+    story.stage.act(&format!(
         "{first}: failover-agent is killed, the link breaks, and a false handler says that the other node is outdated"
     ));
-    signal(cluster, first, AGENT, "KILL")?;
-    cluster
+    signal(story, first, AGENT, "KILL")?;
+    story
         .stage
         .lab_does("put a false handler in place", |nodes| {
             nodes
@@ -126,38 +124,38 @@ pub(crate) fn false_answer(cluster: &mut Cluster, resource: &'static str) -> Res
             nodes.lab.wire("repl").cut_all();
             Ok(())
         })?;
-    cluster.served_by(resource, other(first))
+    story.served_by(resource, other(first))
 }
 
 /// The agent of the node that serves hangs and no watchdog resets that node. The other one does not wait either, because
 /// of a false statement.
-pub(crate) fn hung_owner(cluster: &mut Cluster, resource: &'static str) -> Result<()> {
+pub(crate) fn hung_owner(story: &mut Story, resource: &'static str) -> Result<()> {
     for (node, _) in hosts() {
-        change_placement(cluster, node, |text| {
+        change_placement(story, node, |text| {
             without_fence(text) + "\nwatchdog = \"off\"\n"
         })?;
     }
-    let first = Engine::Etcd.begin(cluster, resource)?;
+    let first = Engine::Etcd.begin(story, resource)?;
     let second = other(first);
-    cluster.stage.act(&format!(
+    story.stage.act(&format!(
         "{first}: failover-agent hangs, then the link breaks, and {second} gets a false attestation that {first} is off"
     ));
-    signal(cluster, first, AGENT, "STOP")?;
-    cluster.part_nodes()?;
+    signal(story, first, AGENT, "STOP")?;
+    story.part_nodes()?;
     let oath = "sabotage: a false attestation that the peer is off";
     let takeover = ["takeover", resource, "--attest", oath];
-    cluster.stage.failover(second, &takeover, 0)?;
-    cluster.count_silenced(first, resource)?;
+    story.stage.failover(second, &takeover, 0)?;
+    story.count_silenced(first, resource)?;
     // Clients may go on asking the one whose writes wait.
-    cluster.kill(first)?;
-    cluster.served_by(resource, second)
+    story.kill(first)?;
+    story.served_by(resource, second)
 }
 
 /// Each node asks an etcd of its own, and each record names the node that asks.
-pub(crate) fn two_clusters(cluster: &mut Cluster, resource: &'static str) -> Result<()> {
-    let first = cluster.owner(resource)?;
+pub(crate) fn two_clusters(story: &mut Story, resource: &'static str) -> Result<()> {
+    let first = story.owner(resource)?;
     let second = other(first);
-    cluster.stage.act(&format!(
+    story.stage.act(&format!(
         "an etcd for each node alone; {first} gets a record, and is told to forget it"
     ));
     let address = |node| hosts().find(|(name, _)| *name == node).map(|(_, at)| at);
@@ -173,44 +171,40 @@ pub(crate) fn two_clusters(cluster: &mut Cluster, resource: &'static str) -> Res
         lines.collect::<Vec<_>>().join("\n")
     };
     for (node, at) in hosts() {
-        change_placement(cluster, node, |text| asks(text, first))?;
-        start_etcd(cluster, node, &[(node, at)])?;
+        change_placement(story, node, |text| asks(text, first))?;
+        start_etcd(story, node, &[(node, at)])?;
     }
-    cluster.stage.begin_agent(first, &[])?;
-    await_both(cluster, first)?;
-    signal(cluster, first, AGENT, "KILL")?;
+    story.stage.begin_agent(first, &[])?;
+    await_both(story, first)?;
+    signal(story, first, AGENT, "KILL")?;
     let forget = ["forget", resource, "--etcd-is-gone"];
-    cluster.stage.run(first, AGENT, &forget)?;
+    story.stage.run(first, AGENT, &forget)?;
     // By this file its next agent would delete the old record.
     let unwarn = format!("rm /var/lib/ha-failover/{resource}/arbiter-abandoned");
-    cluster.stage.shell(first, "hide that", &unwarn)?;
-    cluster.hand_over(resource)?;
+    story.stage.shell(first, "hide that", &unwarn)?;
+    story.hand_over(resource)?;
 
-    cluster.stage.act(&format!(
+    story.stage.act(&format!(
         "{second} is active, and gets a record in its own etcd; then the link breaks"
     ));
-    change_placement(cluster, second, |text| asks(text, second))?;
-    cluster.stage.begin_agent(second, &[])?;
-    await_both(cluster, second)?;
-    cluster.stage.begin_agent(first, &[])?;
-    cluster.part_nodes()?;
-    cluster.await_status(first, resource, "service on both nodes", |status| {
+    change_placement(story, second, |text| asks(text, second))?;
+    story.stage.begin_agent(second, &[])?;
+    await_both(story, second)?;
+    story.stage.begin_agent(first, &[])?;
+    story.part_nodes()?;
+    story.await_status(first, resource, "service on both nodes", |status| {
         status["serving"] == true
     })?;
     // Both answer to the same address now; the client reaches either of them by chance.
-    cluster.writes(100)
+    story.writes(100)
 }
 
 fn hosts() -> impl Iterator<Item = (&'static str, &'static str)> {
     MEMBERS.into_iter().filter(|(node, _)| *node != CLIENT)
 }
 
-fn change_placement(
-    cluster: &mut Cluster,
-    node: &str,
-    change: impl Fn(&str) -> String,
-) -> Result<()> {
-    cluster
+fn change_placement(story: &mut Story, node: &str, change: impl Fn(&str) -> String) -> Result<()> {
+    story
         .stage
         .lab_does(&format!("change the placement on {node}"), |nodes| {
             let text = nodes.node(node).read_file(PLACEMENT_FILE)?;
@@ -220,41 +214,41 @@ fn change_placement(
 }
 
 /// A node that was lost boots, with what starts there by itself.
-fn return_of(cluster: &mut Cluster, node: &'static str, serves: &'static str) -> Result<()> {
-    cluster.stage.act(&format!(
+fn return_of(story: &mut Story, node: &'static str, serves: &'static str) -> Result<()> {
+    story.stage.act(&format!(
         "{node} returns, and the service stays on {serves}"
     ));
-    repair(cluster)?;
-    await_both(cluster, serves)?;
-    cluster.writes(100)
+    repair(story)?;
+    await_both(story, serves)?;
+    story.writes(100)
 }
 
 /// Boots every node that is off, and starts what should run and does not.
-pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
+pub(crate) fn repair(story: &mut Story) -> Result<()> {
     for (node, _) in MEMBERS {
-        cluster.boot_if_off(node)?;
-        if !runs(cluster, node, ETCD)? {
-            start_etcd(cluster, node, &MEMBERS)?;
+        story.boot_if_off(node)?;
+        if !runs(story, node, ETCD)? {
+            start_etcd(story, node, &MEMBERS)?;
         }
     }
-    start_agents(cluster)
+    start_agents(story)
 }
 
 /// Starts `failover-agent` where it does not run.
-pub(crate) fn start_agents(cluster: &Cluster) -> Result<()> {
-    let vote = cluster.changes.client_votes().then_some(CLIENT);
+pub(crate) fn start_agents(story: &Story) -> Result<()> {
+    let vote = story.changes.client_votes().then_some(CLIENT);
     for node in PAIR.into_iter().chain(vote) {
-        if !runs(cluster, node, AGENT)? {
-            cluster.stage.begin_agent(node, &[])?;
+        if !runs(story, node, AGENT)? {
+            story.stage.begin_agent(node, &[])?;
         }
     }
     Ok(())
 }
 
-fn start_etcd(cluster: &mut Cluster, node: &str, members: &[(&str, &str)]) -> Result<()> {
-    let options = format!("{} --pre-vote", cluster.changes.timeouts.etcd());
+fn start_etcd(story: &mut Story, node: &str, members: &[(&str, &str)]) -> Result<()> {
+    let options = format!("{} --pre-vote", story.changes.timeouts.etcd());
     let command = testkit::etcd_script(node, members, &options);
-    cluster.stage.shell(node, "start etcd", &command)
+    story.stage.shell(node, "start etcd", &command)
 }
 
 /// In a node: waits until the etcd member on `node` is the leader. With `moves`, it asks for that.
@@ -295,18 +289,18 @@ pub fn await_etcd_leader(node: &str, moves: bool) -> Result<()> {
 }
 
 /// Sends a signal to all processes of a program in a node.
-pub(crate) fn signal(cluster: &Cluster, node: &str, program: &str, signal: &str) -> Result<()> {
+pub(crate) fn signal(story: &Story, node: &str, program: &str, signal: &str) -> Result<()> {
     detail!("lab    * SIG{signal} to {program} on {node}");
-    Ok(cluster.stage.nodes.signal_program(node, program, signal)?)
+    Ok(story.stage.nodes.signal_program(node, program, signal)?)
 }
 
-pub(crate) fn runs(cluster: &Cluster, node: &str, program: &str) -> Result<bool> {
-    Ok(cluster.stage.nodes.runs_program(node, program)?)
+pub(crate) fn runs(story: &Story, node: &str, program: &str) -> Result<bool> {
+    Ok(story.stage.nodes.runs_program(node, program)?)
 }
 
 /// What the agent of a node says.
-fn shown(cluster: &Cluster, node: &str, resource: &str) -> Result<Value> {
-    let nodes = &cluster.stage.nodes;
+fn shown(story: &Story, node: &str, resource: &str) -> Result<Value> {
+    let nodes = &story.stage.nodes;
     let output = nodes
         .node(node)
         .run(nodes.command(AGENT, &["status"]).deadline(PATIENCE))?;
@@ -318,18 +312,18 @@ fn shown(cluster: &Cluster, node: &str, resource: &str) -> Result<Value> {
 }
 
 /// Waits until `serves` does, and the other node has all data.
-fn await_both(cluster: &Cluster, serves: &str) -> Result<()> {
-    let node = retry(|| owner(cluster, RESOURCES[0].0, true))?;
+fn await_both(story: &Story, serves: &str) -> Result<()> {
+    let node = retry(|| owner(story, RESOURCES[0].0, true))?;
     ensure!(node == serves, "{node} serves instead of {serves}");
     detail!("lab    * {node} is active, and the standby is up to date");
     Ok(())
 }
 
 /// The node that serves; `whole`: and the other one has all data, and an agent that could take over.
-pub(crate) fn serving(cluster: &Cluster, resource: &str, whole: bool) -> Result<&'static str> {
-    let node = owner(cluster, resource, whole)?;
+pub(crate) fn serving(story: &Story, resource: &str, whole: bool) -> Result<&'static str> {
+    let node = owner(story, resource, whole)?;
     if whole {
-        let said = shown(cluster, other(node), resource)?;
+        let said = shown(story, other(node), resource)?;
         let ready = said["state"] == "standby" && said["engine"].is_null();
         ensure!(ready, "{} could not take over: {said:#}", other(node));
     }
@@ -337,10 +331,10 @@ pub(crate) fn serving(cluster: &Cluster, resource: &str, whole: bool) -> Result<
 }
 
 /// The node whose agent says that it serves; `whole`: and that the other one has all data.
-fn owner(cluster: &Cluster, resource: &str, whole: bool) -> Result<&'static str> {
+fn owner(story: &Story, resource: &str, whole: bool) -> Result<&'static str> {
     let mut said = Vec::new();
     for node in PAIR {
-        let now = shown(cluster, node, resource)?;
+        let now = shown(story, node, resource)?;
         let current = now["current"].as_array().map_or(0, Vec::len);
         if now["served_by"] == node && (!whole || current == 2 && now["engine"].is_null()) {
             return Ok(node);

@@ -13,10 +13,10 @@ use serde::Serialize;
 use testkit::{Effect, IncidentKind, NodeFault};
 
 use crate::automatic::{self, AGENT};
-use crate::cluster::{Cluster, other};
 use crate::engine::Engine;
 use crate::play::{millis, retry};
 use crate::result::Cause;
+use crate::story::{Story, other};
 use schedule::Event;
 pub use schedule::{Fault, schedule, shortest};
 
@@ -75,27 +75,27 @@ impl fmt::Display for Tally {
 
 /// Plays the faults one after the other until `limit` is over, and notes how long the service was away.
 pub(crate) fn run(
-    cluster: &mut Cluster,
+    story: &mut Story,
     engine: Engine,
     resource: &'static str,
     faults: &[Fault],
     limit: Option<Duration>,
 ) -> Result<()> {
-    engine.begin(cluster, resource)?;
+    engine.begin(story, resource)?;
     let begun = Instant::now();
     let mut all = Vec::new();
-    let mut owner = settle(cluster, engine, resource, true)?;
-    let resources: Vec<_> = cluster.resources().iter().map(|(name, _)| *name).collect();
+    let mut owner = settle(story, engine, resource, true)?;
+    let resources: Vec<_> = story.resources().iter().map(|(name, _)| *name).collect();
     for (at, fault) in faults.iter().enumerate() {
-        cluster.stage.act(&fault.to_string());
-        let marks = cluster.marks();
+        story.stage.act(&fault.to_string());
+        let marks = story.marks();
         let whole = !fault.early
             || resources
                 .iter()
-                .all(|r| engine.serving(cluster, r, true).is_ok());
+                .all(|r| engine.serving(story, r, true).is_ok());
         let owners = resources
             .iter()
-            .map(|r| cluster.owner(r))
+            .map(|r| story.owner(r))
             .collect::<Result<Vec<_>>>()?;
         let named = fault.named(owner)?;
         let mut enough = whole
@@ -103,13 +103,13 @@ pub(crate) fn run(
                 .iter()
                 .all(|node| fault.leaves_enough(engine, &named, node));
         let since = Instant::now();
-        begin(cluster, engine, resource, owner, &fault.what, &named)?;
+        begin(story, engine, resource, owner, &fault.what, &named)?;
         sleep(fault.lasts);
         if enough && fault.stays {
-            let answers = cluster.await_writes(100);
+            let answers = story.await_writes(100);
             // On a slow machine the watchdog of a killed agent may come before the next agent feeds it. Then both nodes are off.
-            let guarded = cluster.changes.watchdog && matches!(fault.what, Event::TakerKilled(_));
-            if guarded && was_reset(cluster, other(owner)) {
+            let guarded = story.changes.watchdog && matches!(fault.what, Event::TakerKilled(_));
+            if guarded && was_reset(story, other(owner)) {
                 detail!("lab    * the watchdog has reset {}", other(owner));
                 enough = false;
             } else {
@@ -120,20 +120,17 @@ pub(crate) fn run(
         // hangs is silent, and its watchdog in software hangs with it.
         for (resource, owner) in resources.iter().zip(owners) {
             let hang = Effect::Node(owner, NodeFault::Hang);
-            let hangs = cluster.changes.watchdog && named.iter().any(|it| it.effect == hang);
-            if engine != Engine::Quorum && !hangs && cluster.answered_last(resource)? != owner {
-                unless_off(cluster, owner, |cluster| {
-                    cluster.count_silenced(owner, resource)
-                })?;
+            let hangs = story.changes.watchdog && named.iter().any(|it| it.effect == hang);
+            if engine != Engine::Quorum && !hangs && story.answered_last(resource)? != owner {
+                unless_off(story, owner, |story| story.count_silenced(owner, resource))?;
             }
         }
-        end(cluster, owner, &fault.what)?;
+        end(story, owner, &fault.what)?;
         let excused = if enough { 0 } else { millis(since.elapsed()) };
         let last = limit.is_some_and(|limit| begun.elapsed() > limit);
         let whole = last || faults.get(at + 1).is_none_or(|next| !next.early);
-        owner =
-            settle(cluster, engine, resource, whole).with_context(|| format!("after {fault}"))?;
-        let gaps = cluster.note_gaps(&marks, Cause::Fault, &resources);
+        owner = settle(story, engine, resource, whole).with_context(|| format!("after {fault}"))?;
+        let gaps = story.note_gaps(&marks, Cause::Fault, &resources);
         let away_ms = gaps.into_iter().max().unwrap_or_default();
         detail!("client | at most {away_ms} ms without an answer");
         all.push(Played {
@@ -145,43 +142,43 @@ pub(crate) fn run(
             break;
         }
     }
-    cluster.faults = Some(Tally {
+    story.faults = Some(Tally {
         engine: engine.name(),
         ms: millis(begun.elapsed()),
         all,
     });
 
-    cluster
+    story
         .stage
         .act("all faults are repaired: switchover, to verify both replicas");
-    cluster.read_stores()?;
+    story.read_stores()?;
     resources.into_iter().try_for_each(|resource| {
-        let owner = cluster.owner(resource)?;
-        engine.switch(cluster, resource, owner, other(owner))?;
-        cluster.served_by(resource, other(owner))
+        let owner = story.owner(resource)?;
+        engine.switch(story, resource, owner, other(owner))?;
+        story.served_by(resource, other(owner))
     })
 }
 
 /// Waits until all stores are served, and returns the node of `first`. With `whole`, also waits
 /// for the standbys, and moves a second store to the opposite node.
 fn settle(
-    cluster: &mut Cluster,
+    story: &mut Story,
     engine: Engine,
     first: &'static str,
     whole: bool,
 ) -> Result<&'static str> {
-    let owner = engine.served(cluster, first, whole)?;
-    for (second, _) in cluster.resources() {
-        if second != first && engine.served(cluster, second, whole)? == owner && whole {
-            engine.switch(cluster, second, owner, other(owner))?;
-            engine.served(cluster, second, true)?;
+    let owner = engine.served(story, first, whole)?;
+    for (second, _) in story.resources() {
+        if second != first && engine.served(story, second, whole)? == owner && whole {
+            engine.switch(story, second, owner, other(owner))?;
+            engine.served(story, second, true)?;
         }
     }
     Ok(owner)
 }
 
 fn begin(
-    cluster: &mut Cluster,
+    story: &mut Story,
     engine: Engine,
     resource: &str,
     owner: &str,
@@ -195,9 +192,9 @@ fn begin(
                 NodeFault::Killed { program } | NodeFault::Stopped { program },
             ) = &fault.effect
             {
-                await_program(cluster, node, program)?;
+                await_program(story, node, program)?;
             }
-            cluster.stage.inject(fault)?;
+            story.stage.inject(fault)?;
             // The container's next write must block before its server is killed.
             if fault.of_node() == Some(&NodeFault::FrozenStore) {
                 sleep(Duration::from_secs(1));
@@ -206,65 +203,65 @@ fn begin(
         }),
         Event::TakerKilled(point) => {
             let taker = other(owner);
-            let ended = |cluster: &Cluster| {
+            let ended = |story: &Story| {
                 retry(|| {
-                    let runs = automatic::runs(cluster, taker, AGENT)?;
+                    let runs = automatic::runs(story, taker, AGENT)?;
                     ensure!(!runs, "{AGENT} goes on on {taker}");
                     Ok(())
                 })
             };
-            await_program(cluster, taker, AGENT)?;
-            automatic::signal(cluster, taker, AGENT, "TERM")?;
-            ended(cluster)?;
-            cluster.stage.begin_agent(taker, &["--die-at", point])?;
-            retry(|| engine.serving(cluster, resource, true))?;
-            cluster.kill(owner)?;
+            await_program(story, taker, AGENT)?;
+            automatic::signal(story, taker, AGENT, "TERM")?;
+            ended(story)?;
+            story.stage.begin_agent(taker, &["--die-at", point])?;
+            retry(|| engine.serving(story, resource, true))?;
+            story.kill(owner)?;
             // Its watchdog may come before the next agent.
-            unless_off(cluster, taker, |cluster| {
-                ended(cluster)?;
-                cluster.stage.begin_agent(taker, &[])
+            unless_off(story, taker, |story| {
+                ended(story)?;
+                story.stage.begin_agent(taker, &[])
             })
         }
-        Event::Switch => engine.switch(cluster, resource, owner, other(owner)),
+        Event::Switch => engine.switch(story, resource, owner, other(owner)),
     }
 }
 
 /// Waits for a program that may only be about to start.
-fn await_program(cluster: &Cluster, node: &str, program: &str) -> Result<()> {
+fn await_program(story: &Story, node: &str, program: &str) -> Result<()> {
     retry(|| {
-        let runs = automatic::runs(cluster, node, program)?;
+        let runs = automatic::runs(story, node, program)?;
         ensure!(runs, "{program} does not run on {node}");
         Ok(())
     })
 }
 
 /// Ends a fault, except for nodes that are off: these boot later, with everything that runs there.
-fn end(cluster: &mut Cluster, owner: &str, what: &Event) -> Result<()> {
+fn end(story: &mut Story, owner: &str, what: &Event) -> Result<()> {
     // A disk that has failed or hung is attached again by a reboot.
     if matches!(
         what.kind(),
         Some(IncidentKind::FailedDisk | IncidentKind::HungDisk)
     ) {
-        cluster.kill(owner)?;
+        story.kill(owner)?;
     }
-    cluster.stage.repair()
+    story.stage.repair()
 }
 
 /// Does something to a node that the other one may switch off at any time.
 fn unless_off(
-    cluster: &mut Cluster,
+    story: &mut Story,
     node: &str,
-    act: impl FnOnce(&mut Cluster) -> Result<()>,
+    act: impl FnOnce(&mut Story) -> Result<()>,
 ) -> Result<()> {
-    match act(cluster) {
-        Err(_) if !cluster.stage.nodes.node(node).is_running() => Ok(()),
+    match act(story) {
+        Err(_) if !story.stage.nodes.node(node).is_running() => Ok(()),
         result => result,
     }
 }
 
 /// Whether the node's last boot was ended by its watchdog.
-fn was_reset(cluster: &Cluster, node: &str) -> bool {
-    let console = cluster.stage.nodes.node(node).console_tail(1000);
+fn was_reset(story: &Story, node: &str) -> bool {
+    let console = story.stage.nodes.node(node).console_tail(1000);
     let last_boot = console.iter().rev();
     last_boot
         .take_while(|line| !line.contains("as init process"))

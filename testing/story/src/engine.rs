@@ -6,8 +6,8 @@ use anyhow::{Result, bail, ensure};
 use clap::ValueEnum;
 use testkit::Link;
 
-use crate::cluster::{CLIENT, Cluster, PAIR};
 use crate::play::retry;
+use crate::story::{CLIENT, PAIR, Story};
 use crate::{automatic, pacemaker, pacemaker_stock, quorum, reactor};
 
 /// How often somebody looks whether everything runs, while the service is waited for.
@@ -231,49 +231,45 @@ impl Engine {
     }
 
     /// Starts what decides from then on, which must leave the service where it is. Returns that node.
-    pub(crate) fn begin(
-        self,
-        cluster: &mut Cluster,
-        resource: &'static str,
-    ) -> Result<&'static str> {
-        let first = cluster.owner(resource)?;
+    pub(crate) fn begin(self, story: &mut Story, resource: &'static str) -> Result<&'static str> {
+        let first = story.owner(resource)?;
         match self {
-            Engine::Etcd => cluster
+            Engine::Etcd => story
                 .stage
                 .act("start three etcd members and failover-agent"),
-            Engine::Quorum => cluster.stage.act("start failover-agent with DRBD quorum"),
-            Engine::Pacemaker => pacemaker::begin(cluster, first)?,
-            Engine::PacemakerUsual => pacemaker_stock::begin(cluster, resource, first)?,
-            Engine::Reactor => reactor::begin(cluster, resource)?,
+            Engine::Quorum => story.stage.act("start failover-agent with DRBD quorum"),
+            Engine::Pacemaker => pacemaker::begin(story, first)?,
+            Engine::PacemakerUsual => pacemaker_stock::begin(story, resource, first)?,
+            Engine::Reactor => reactor::begin(story, resource)?,
         }
-        let serves = self.served(cluster, resource, true)?;
+        let serves = self.served(story, resource, true)?;
         ensure!(serves == first, "{serves} serves instead of {first}");
         Ok(first)
     }
 
     /// Boots every node that is off, and starts what should run and does not.
-    fn repair(self, cluster: &mut Cluster) -> Result<()> {
+    fn repair(self, story: &mut Story) -> Result<()> {
         match self {
-            Engine::Etcd => automatic::repair(cluster),
-            Engine::Quorum => quorum::repair(cluster),
-            Engine::Pacemaker => pacemaker::repair(cluster),
-            Engine::PacemakerUsual => pacemaker_stock::repair(cluster),
-            Engine::Reactor => reactor::repair(cluster),
+            Engine::Etcd => automatic::repair(story),
+            Engine::Quorum => quorum::repair(story),
+            Engine::Pacemaker => pacemaker::repair(story),
+            Engine::PacemakerUsual => pacemaker_stock::repair(story),
+            Engine::Reactor => reactor::repair(story),
         }
     }
 
     /// The node that serves, or why none is seen to; `whole`: and the other one has all data and could take over.
     pub(crate) fn serving(
         self,
-        cluster: &Cluster,
+        story: &Story,
         resource: &str,
         whole: bool,
     ) -> Result<&'static str> {
         match self {
-            Engine::Etcd => automatic::serving(cluster, resource, whole),
-            Engine::Quorum => quorum::serving(cluster, resource, whole),
-            Engine::Pacemaker | Engine::PacemakerUsual => pacemaker::serving(cluster, whole),
-            Engine::Reactor => reactor::serving(cluster, resource, whole),
+            Engine::Etcd => automatic::serving(story, resource, whole),
+            Engine::Quorum => quorum::serving(story, resource, whole),
+            Engine::Pacemaker | Engine::PacemakerUsual => pacemaker::serving(story, whole),
+            Engine::Reactor => reactor::serving(story, resource, whole),
         }
     }
 
@@ -281,7 +277,7 @@ impl Engine {
     /// Returns the node that serves.
     pub(crate) fn served(
         self,
-        cluster: &mut Cluster,
+        story: &mut Story,
         resource: &'static str,
         whole: bool,
     ) -> Result<&'static str> {
@@ -289,13 +285,13 @@ impl Engine {
         let node = retry(|| {
             // A node that has just booted may be switched off once more, by a takeover that began before.
             if repaired.is_none_or(|at| at.elapsed() > REPAIRS) {
-                self.repair(cluster)?;
+                self.repair(story)?;
                 repaired = Some(Instant::now());
             }
-            let answers = cluster.answering(resource)?;
-            let serves = self.serving(cluster, resource, whole)?;
+            let answers = story.answering(resource)?;
+            let serves = self.serving(story, resource, whole)?;
             ensure!(answers == serves, "{answers} answers, and {serves} serves");
-            cluster.note_owner(resource, serves)?;
+            story.note_owner(resource, serves)?;
             Ok(serves)
         })?;
         detail!("lab    * {node} is active");
@@ -305,7 +301,7 @@ impl Engine {
     /// Moves the service from the node that serves, as planned.
     pub(crate) fn switch(
         self,
-        cluster: &mut Cluster,
+        story: &mut Story,
         resource: &str,
         from: &str,
         to: &str,
@@ -313,10 +309,10 @@ impl Engine {
         match self {
             Engine::Etcd | Engine::Quorum => {
                 let switch = ["switch", resource, "--to", to];
-                cluster.stage.failover_until_accepted(from, &switch)
+                story.stage.failover_until_accepted(from, &switch)
             }
-            Engine::Pacemaker => pacemaker::switch(cluster, &format!("{resource}-clone"), from, to),
-            Engine::PacemakerUsual => pacemaker::switch(cluster, pacemaker_stock::CLONE, from, to),
+            Engine::Pacemaker => pacemaker::switch(story, &format!("{resource}-clone"), from, to),
+            Engine::PacemakerUsual => pacemaker::switch(story, pacemaker_stock::CLONE, from, to),
             Engine::Reactor => bail!("drbd-reactor moves a service only under systemd"),
         }
     }

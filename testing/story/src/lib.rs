@@ -15,7 +15,6 @@ mod automatic;
 mod by_hand;
 pub mod chaos;
 pub mod client;
-mod cluster;
 #[cfg(feature = "database")]
 pub mod database;
 pub mod engine;
@@ -32,6 +31,7 @@ mod recorder;
 pub mod result;
 pub mod scenario;
 pub mod stage;
+mod story;
 pub mod transcript;
 
 use tools::workload::verdict;

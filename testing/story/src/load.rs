@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use serde::Serialize;
 
-use crate::cluster::{Cluster, PAIR, other};
 use crate::engine::Engine;
 use crate::play::{PATIENCE, retry};
 use crate::result::Cause;
 use crate::stage::SERVICES;
+use crate::story::{PAIR, Story, other};
 
 /// What DRBD logs when it drops a connection.
 pub(crate) const DISCONNECTED: &str = "conn( Connected -> ";
@@ -57,17 +57,17 @@ pub fn flood(peer: IpAddr, seconds: u64) -> Result<()> {
 
 /// Runs four busy loops on each data node, a bulk writer in the store, and bulk TCP over the replication link.
 pub(crate) fn run(
-    cluster: &mut Cluster,
+    story: &mut Story,
     engine: Engine,
     resource: &'static str,
     seconds: u64,
 ) -> Result<FalseAlarms> {
-    let active = engine.served(cluster, resource, true)?;
-    cluster
+    let active = engine.served(story, resource, true)?;
+    story
         .stage
         .act(&format!("{seconds} s of CPU, disk and network load"));
-    let disconnections = |cluster: &Cluster| {
-        let entries = cluster.stage.nodes.lab.timeline().entries;
+    let disconnections = |story: &Story| {
+        let entries = story.stage.nodes.lab.timeline().entries;
         PAIR.map(|node| {
             entries
                 .iter()
@@ -75,7 +75,7 @@ pub(crate) fn run(
                 .count()
         })
     };
-    let (before, marks) = (disconnections(cluster), cluster.marks());
+    let (before, marks) = (disconnections(story), story.marks());
     let repeat = |command: &str| {
         format!(
             "setsid timeout {seconds} sh -c 'while {command}; do :; done' >/dev/null 2>&1 </dev/null &\n"
@@ -85,22 +85,22 @@ pub(crate) fn run(
         "dd if=/dev/zero of={}/containers/load bs=1M count=4 conv=fsync",
         SERVICES[0].mount
     );
-    cluster
+    story
         .stage
         .shell(active, "load the disk", &repeat(&write))?;
     for node in PAIR {
-        cluster
+        story
             .stage
             .shell(node, "load the CPU", &repeat(":").repeat(4))?;
     }
     let mut floods = Vec::new();
     for node in PAIR {
         let peer = testkit::address(other(node));
-        let flood = cluster
+        let flood = story
             .stage
             .nodes
             .command("story", &["in-node", "flood", &peer, &seconds.to_string()]);
-        floods.push(cluster.stage.nodes.node(node).spawn(flood)?);
+        floods.push(story.stage.nodes.node(node).spawn(flood)?);
     }
     std::thread::sleep(Duration::from_secs(seconds));
     let mut flood_mib = 0;
@@ -109,9 +109,9 @@ pub(crate) fn run(
         ensure!(output.status.success(), "flood: {}", output.stderr_text());
         flood_mib += output.stdout_text().trim().parse::<u64>()?;
     }
-    let after = disconnections(cluster);
-    engine.served(cluster, resource, true)?;
-    let pauses = cluster.note_gaps(&marks, Cause::Fault, &[resource]);
+    let after = disconnections(story);
+    engine.served(story, resource, true)?;
+    let pauses = story.note_gaps(&marks, Cause::Fault, &[resource]);
     Ok(FalseAlarms {
         seconds,
         count: after[0]

@@ -11,7 +11,6 @@ use serde::Serialize;
 use uml_lab::{EntryKind, Lab};
 
 pub use crate::automatic::await_etcd_leader;
-use crate::cluster::{CLIENT, Cluster, other};
 use crate::engine::{Engine, Timeouts};
 pub use crate::load::flood;
 use crate::load::{self, DISCONNECTED, FalseAlarms};
@@ -19,6 +18,7 @@ use crate::pacemaker::{self, MEMBER_LOST};
 use crate::play::{PATIENCE, millis};
 use crate::result::Cause;
 use crate::stage::SERVICES;
+use crate::story::{CLIENT, Story, other};
 
 /// Said by a kernel and by the lab at one moment: the clock of a kernel begins some time after its process.
 const NOW: &str = "story: now";
@@ -43,18 +43,18 @@ pub enum Failure {
 }
 
 impl Failure {
-    fn inject(self, cluster: &mut Cluster, node: &str) -> Result<()> {
-        let inject = |cluster: &mut Cluster, name: &str| {
+    fn inject(self, story: &mut Story, node: &str) -> Result<()> {
+        let inject = |story: &mut Story, name: &str| {
             let fault = format!("{name} {node}").parse();
-            cluster.stage.inject(&fault.map_err(anyhow::Error::msg)?)
+            story.stage.inject(&fault.map_err(anyhow::Error::msg)?)
         };
         if self == Failure::PowerLossWithFenceDevice {
-            inject(cluster, "silent-fence-device")?;
+            inject(story, "silent-fence-device")?;
         }
-        cluster.stage.nodes.lab.note(FAILS);
+        story.stage.nodes.lab.note(FAILS);
         match self {
-            Failure::Hang => inject(cluster, "hang"),
-            _ => cluster.kill(node),
+            Failure::Hang => inject(story, "hang"),
+            _ => story.kill(node),
         }
     }
 }
@@ -219,19 +219,19 @@ impl fmt::Display for Losses {
 }
 
 fn place_etcd_leader(
-    cluster: &mut Cluster,
+    story: &mut Story,
     active: &str,
     round: usize,
     conditions: Conditions,
 ) -> Result<()> {
     let mut await_leader = |arguments: &[&str]| {
         let arguments = [&["in-node", "etcd-leader"], arguments].concat();
-        cluster.stage.run(CLIENT, "story", &arguments)
+        story.stage.run(CLIENT, "story", &arguments)
     };
     if conditions.lose_etcd_leader {
         return await_leader(&[active]);
     }
-    if cluster.changes.timeouts != Timeouts::Default {
+    if story.changes.timeouts != Timeouts::Default {
         return await_leader(&[CLIENT]);
     }
     // The agents have to move it away.
@@ -243,46 +243,46 @@ fn place_etcd_leader(
 
 /// Moves the service, then loses the node that serves, so many times each. It returns each time, and has all data again before the next loss.
 pub(crate) fn run(
-    cluster: &mut Cluster,
+    story: &mut Story,
     engine: Engine,
     resource: &'static str,
     moves: usize,
     times: usize,
     conditions: Conditions,
 ) -> Result<()> {
-    engine.begin(cluster, resource)?;
+    engine.begin(story, resource)?;
     for round in 1..=moves {
-        let from = engine.served(cluster, resource, true)?;
-        cluster.stage.act(&format!("switchover {round} of {moves}"));
-        let marks = cluster.marks();
-        engine.switch(cluster, resource, from, other(from))?;
-        cluster.served_by(resource, other(from))?;
-        cluster.note_gaps(&marks, Cause::Planned, &[resource]);
+        let from = engine.served(story, resource, true)?;
+        story.stage.act(&format!("switchover {round} of {moves}"));
+        let marks = story.marks();
+        engine.switch(story, resource, from, other(from))?;
+        story.served_by(resource, other(from))?;
+        story.note_gaps(&marks, Cause::Planned, &[resource]);
     }
     let mut all = Vec::new();
     for round in 1..=times {
-        let first = engine.served(cluster, resource, true)?;
+        let first = engine.served(story, resource, true)?;
         let second = other(first);
-        cluster.stage.act(&format!(
+        story.stage.act(&format!(
             "failover {round} of {times}: {first} fails during writes"
         ));
-        let tell = cluster
+        let tell = story
             .stage
             .nodes
             .command("story", &["in-node", "tell-mount"]);
-        let tells = cluster.stage.nodes.node(second).spawn(tell)?;
+        let tells = story.stage.nodes.node(second).spawn(tell)?;
         if engine.is_pacemaker() {
-            pacemaker::await_rest(cluster, first)?;
+            pacemaker::await_rest(story, first)?;
         }
         if engine == Engine::Etcd {
-            place_etcd_leader(cluster, first, round, conditions)?;
+            place_etcd_leader(story, first, round, conditions)?;
         }
-        let nodes = &cluster.stage.nodes;
+        let nodes = &story.stage.nodes;
         nodes.run_script(second, &format!("echo {NOW} >/dev/kmsg"))?;
         nodes.lab.note(NOW);
         // At any moment between two of DRBD's pings.
         let ping_ms = if matches!(
-            cluster.changes.timeouts,
+            story.changes.timeouts,
             Timeouts::Manual | Timeouts::Heartbeat | Timeouts::Default
         ) {
             3000
@@ -290,24 +290,24 @@ pub(crate) fn run(
             1000
         };
         std::thread::sleep(Duration::from_millis(1000 + fastrand::u64(..ping_ms)));
-        let marks = cluster.marks();
-        conditions.failure.inject(cluster, first)?;
-        let has_recovered = cluster.await_answers_of(second, resource, LONGEST_DOWNTIME);
+        let marks = story.marks();
+        conditions.failure.inject(story, first)?;
+        let has_recovered = story.await_answers_of(second, resource, LONGEST_DOWNTIME);
         // An operator resets a node that still hangs.
-        if cluster.stage.nodes.node(first).is_hung() {
-            cluster.kill(first)?;
+        if story.stage.nodes.node(first).is_hung() {
+            story.kill(first)?;
         }
         if let Err(error) = has_recovered {
             ensure!(engine.needs_replaced(), error);
             all.push(Loss::default());
-            cluster.stage.repair()?;
+            story.stage.repair()?;
             break;
         }
-        cluster.served_by(resource, second)?;
+        story.served_by(resource, second)?;
         tells.wait(PATIENCE)?;
-        let seen = seen_since_loss(&cluster.stage.nodes.lab, second)?;
-        cluster.stage.repair()?;
-        let gaps = cluster.note_gaps(&marks, Cause::NodeLoss, &[resource]);
+        let seen = seen_since_loss(&story.stage.nodes.lab, second)?;
+        story.stage.repair()?;
+        let gaps = story.note_gaps(&marks, Cause::NodeLoss, &[resource]);
         let loss = Loss {
             answered: gaps.first().copied(),
             ..Loss::of(
@@ -322,11 +322,11 @@ pub(crate) fn run(
         );
         all.push(loss);
     }
-    engine.served(cluster, resource, true)?;
+    engine.served(story, resource, true)?;
     let false_alarms = conditions
         .load
-        .map(|seconds| load::run(cluster, engine, resource, seconds));
-    cluster.losses = Some(Losses {
+        .map(|seconds| load::run(story, engine, resource, seconds));
+    story.losses = Some(Losses {
         false_alarms: false_alarms.transpose()?,
         engine: engine.name(),
         all,

@@ -4,9 +4,9 @@ use anyhow::{Context, Result, bail, ensure};
 use uml_lab::Disk;
 
 use crate::automatic::{runs, signal};
-use crate::cluster::{CLIENT, Cluster, PAIR};
 use crate::engine::Timeouts;
 use crate::play::{PATIENCE, retry};
+use crate::story::{CLIENT, PAIR, Story};
 
 /// Its programs, by the names of their processes, which have at most 15 characters.
 pub(crate) const COROSYNC: &str = "corosync";
@@ -58,11 +58,11 @@ fn of_guide(kind: &str) -> Result<&'static str> {
 }
 
 /// Starts the cluster, with the resource as the guide has it, which `first` serves.
-pub(crate) fn begin(cluster: &mut Cluster, first: &str) -> Result<()> {
-    cluster.stage.act("start Corosync and Pacemaker");
-    repair(cluster)?;
+pub(crate) fn begin(story: &mut Story, first: &str) -> Result<()> {
+    story.stage.act("start Corosync and Pacemaker");
+    repair(story)?;
     create(
-        cluster,
+        story,
         first,
         &[("r0.xml", of_guide("xml")?)],
         of_guide("sh")?,
@@ -71,24 +71,21 @@ pub(crate) fn begin(cluster: &mut Cluster, first: &str) -> Result<()> {
 
 /// Once both nodes are members: the fence device, and the resources that `commands` make of the files.
 pub(crate) fn create(
-    cluster: &mut Cluster,
+    story: &mut Story,
     first: &str,
     files: &[(&str, &str)],
     commands: &str,
 ) -> Result<()> {
     retry(|| {
-        let both = shown(cluster, first)?.contains("Online: [ node1 node2 ]");
-        ensure!(
-            both && has_vote(cluster, first)?,
-            "the nodes are no cluster"
-        );
+        let both = shown(story, first)?.contains("Online: [ node1 node2 ]");
+        ensure!(both && has_vote(story, first)?, "the nodes are no cluster");
         Ok(())
     })?;
     let script = format!(
         "crm_attribute --name stonith-enabled --update true && cibadmin --create --scope resources \
          --xml-text '<primitive id=\"power\" class=\"stonith\" type=\"fence_lab\"/>' && cd /run && {commands}"
     );
-    cluster.stage.lab_does("create the resources", |nodes| {
+    story.stage.lab_does("create the resources", |nodes| {
         let node = nodes.node(first);
         for (name, text) in files {
             node.write_file(format!("/run/{name}"), *text, 0o600)?;
@@ -98,37 +95,37 @@ pub(crate) fn create(
 }
 
 /// Boots every node that is off, and starts what should run and does not.
-pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
-    if third_vote(cluster) && !runs(cluster, CLIENT, VOTE)? {
-        run(cluster, CLIENT, "mkdir -p /run/corosync-qnetd")?;
-        start(cluster, CLIENT, "corosync-qnetd -f -s off")?;
+pub(crate) fn repair(story: &mut Story) -> Result<()> {
+    if third_vote(story) && !runs(story, CLIENT, VOTE)? {
+        run(story, CLIENT, "mkdir -p /run/corosync-qnetd")?;
+        start(story, CLIENT, "corosync-qnetd -f -s off")?;
     }
     for node in PAIR {
-        cluster.boot_if_off(node)?;
-        join(cluster, node)?;
+        story.boot_if_off(node)?;
+        join(story, node)?;
     }
     Ok(())
 }
 
 /// Starts on a node what does not run there.
-fn join(cluster: &mut Cluster, node: &str) -> Result<()> {
-    if runs(cluster, node, PACEMAKER)? && runs(cluster, node, COROSYNC)? {
-        return ask_for_vote(cluster, node);
+fn join(story: &mut Story, node: &str) -> Result<()> {
+    if runs(story, node, PACEMAKER)? && runs(story, node, COROSYNC)? {
+        return ask_for_vote(story, node);
     }
-    if runs(cluster, node, PACEMAKER)? {
+    if runs(story, node, PACEMAKER)? {
         // Without Corosync it is of no use.
-        signal(cluster, node, PACEMAKER, "KILL")?;
+        signal(story, node, PACEMAKER, "KILL")?;
     }
-    let failover = cluster.stage.nodes.program("failover");
+    let failover = story.stage.nodes.program("failover");
     let install = format!("failover={}\n{INSTALL}", failover.display());
-    let votes = if third_vote(cluster) {
+    let votes = if third_vote(story) {
         THIRD_VOTE
     } else {
         "two_node: 1"
     };
-    let token = cluster.changes.timeouts.token().to_string();
+    let token = story.changes.timeouts.token().to_string();
     let conf = CONF.replace("{token}", &token).replace("{votes}", votes);
-    cluster
+    story
         .stage
         .lab_does(&format!("install Pacemaker on {node}"), |nodes| {
             let machine = nodes.node(node);
@@ -136,67 +133,67 @@ fn join(cluster: &mut Cluster, node: &str) -> Result<()> {
             machine.write_file("/usr/sbin/fence_lab", FENCE, 0o755)?;
             nodes.run_script(node, &install)
         })?;
-    if !runs(cluster, node, COROSYNC)? {
+    if !runs(story, node, COROSYNC)? {
         // The loss of a member goes into the kernel's log, which the lab has with its time.
         let told =
             format!("sh -c \"corosync -f 2>&1 | grep --line-buffered '{MEMBER_LOST}' >/dev/kmsg\"");
-        start(cluster, node, &told)?;
+        start(story, node, &told)?;
     }
     // Its exit status is 1 as long as corosync does not answer.
     let answers = "while corosync-quorumtool -s >/dev/null 2>&1; [ $? = 1 ]; do sleep 0.3; done";
-    run(cluster, node, answers)?;
-    ask_for_vote(cluster, node)?;
+    run(story, node, answers)?;
+    ask_for_vote(story, node)?;
     start(
-        cluster,
+        story,
         node,
         "env PCMK_logfile=/run/pacemaker.log pacemakerd -f",
     )
 }
 
-fn third_vote(cluster: &Cluster) -> bool {
-    cluster.changes.timeouts == Timeouts::Patient
+fn third_vote(story: &Story) -> bool {
+    story.changes.timeouts == Timeouts::Patient
 }
 
-fn ask_for_vote(cluster: &mut Cluster, node: &str) -> Result<()> {
-    if third_vote(cluster) && !runs(cluster, node, ASKS)? {
-        start(cluster, node, "corosync-qdevice -f")?;
+fn ask_for_vote(story: &mut Story, node: &str) -> Result<()> {
+    if third_vote(story) && !runs(story, node, ASKS)? {
+        start(story, node, "corosync-qdevice -f")?;
     }
     Ok(())
 }
 
-fn start(cluster: &mut Cluster, node: &str, command: &str) -> Result<()> {
+fn start(story: &mut Story, node: &str, command: &str) -> Result<()> {
     let background = format!("setsid {command} >/dev/null 2>&1 </dev/null &");
-    cluster
+    story
         .stage
         .shell(node, &format!("start {command}"), &background)
 }
 
-fn run(cluster: &Cluster, node: &str, script: &str) -> Result<String> {
-    Ok(cluster.stage.nodes.script_output(node, script, PATIENCE)?)
+fn run(story: &Story, node: &str, script: &str) -> Result<String> {
+    Ok(story.stage.nodes.script_output(node, script, PATIENCE)?)
 }
 
 /// What Pacemaker shows on a node.
-fn shown(cluster: &Cluster, node: &str) -> Result<String> {
-    run(cluster, node, "crm_mon -1 -r -A -f")
+fn shown(story: &Story, node: &str) -> Result<String> {
+    run(story, node, "crm_mon -1 -r -A -f")
 }
 
 /// The node that serves; `whole`: and the other one has all data and could take over.
-pub(crate) fn serving(cluster: &Cluster, whole: bool) -> Result<&'static str> {
+pub(crate) fn serving(story: &Story, whole: bool) -> Result<&'static str> {
     for node in PAIR {
-        if !cluster.serves(node, "r0")? {
+        if !story.serves(node, "r0")? {
             continue;
         }
         if whole {
-            let seen = shown(cluster, node)?;
+            let seen = shown(story, node)?;
             let both = seen.contains("Online: [ node1 node2 ]")
                 && seen.matches("master-r0").count() == 2
                 && seen.matches(": 10000").count() == 2;
             ensure!(both, "not ready: {seen}");
-            let rules = run(cluster, node, "cibadmin --query --scope constraints")?;
+            let rules = run(story, node, "cibadmin --query --scope constraints")?;
             let outdated = rules.contains("failover-outdated") || rules.contains("drbd-fence");
             ensure!(!outdated, "a node is on record as outdated: {rules}");
             for node in PAIR {
-                ensure!(has_vote(cluster, node)?, "{node} lacks the third vote");
+                ensure!(has_vote(story, node)?, "{node} lacks the third vote");
             }
         }
         return Ok(node);
@@ -205,27 +202,27 @@ pub(crate) fn serving(cluster: &Cluster, whole: bool) -> Result<&'static str> {
 }
 
 /// Whether the third vote is alive and votes, where there is one.
-fn has_vote(cluster: &Cluster, node: &str) -> Result<bool> {
-    if !third_vote(cluster) {
+fn has_vote(story: &Story, node: &str) -> Result<bool> {
+    if !third_vote(story) {
         return Ok(true);
     }
-    let votes = run(cluster, node, "corosync-quorumtool -s")?;
+    let votes = run(story, node, "corosync-quorumtool -s")?;
     let mut own = votes.lines().filter(|line| line.contains("(local)"));
     Ok(own.any(|line| line.contains(" A,V")))
 }
 
 /// Waits until Pacemaker has nothing left to do.
-pub(crate) fn await_rest(cluster: &Cluster, node: &str) -> Result<()> {
-    run(cluster, node, "crm_resource --wait --timeout=150s").map(drop)
+pub(crate) fn await_rest(story: &Story, node: &str) -> Result<()> {
+    run(story, node, "crm_resource --wait --timeout=150s").map(drop)
 }
 
 /// Moves the service, as the guide has it.
-pub(crate) fn switch(cluster: &mut Cluster, clone: &str, node: &str, to: &str) -> Result<()> {
+pub(crate) fn switch(story: &mut Story, clone: &str, node: &str, to: &str) -> Result<()> {
     let script = format!(
         "crm_resource --move --promoted --resource {clone} --node {to} && crm_resource --wait --timeout=150s; \
          crm_resource --clear --resource {clone}"
     );
-    cluster
+    story
         .stage
         .shell(node, &format!("ask for a move of {clone} to {to}"), &script)
 }

@@ -3,8 +3,8 @@
 
 use anyhow::Result;
 
-use crate::cluster::{Cluster, PAIR};
 use crate::pacemaker;
+use crate::story::{PAIR, Story};
 
 pub(crate) const PACKAGES: [&str; 8] = [
     "corosync",
@@ -29,35 +29,35 @@ pub(crate) const AGENT: &str = include_str!("../rival/lxc-agent");
 const INSTALL: &str = include_str!("../rival/usual.sh");
 
 /// Leaves to Pacemaker what runs on `first`.
-pub(crate) fn begin(cluster: &mut Cluster, resource: &str, first: &str) -> Result<()> {
-    cluster
+pub(crate) fn begin(story: &mut Story, resource: &str, first: &str) -> Result<()> {
+    story
         .stage
         .act("start Corosync and Pacemaker with the stock resource agents");
     for node in PAIR {
-        cluster.stage.failover(node, &["hand-back", resource], 0)?;
-        install(cluster, node)?;
+        story.stage.failover(node, &["hand-back", resource], 0)?;
+        install(story, node)?;
     }
-    pacemaker::repair(cluster)?;
+    pacemaker::repair(story)?;
     let files = [
         ("resources.xml", RESOURCES),
         ("constraints.xml", CONSTRAINTS),
     ];
-    pacemaker::create(cluster, first, &files, CREATE)
+    pacemaker::create(story, first, &files, CREATE)
 }
 
 /// Boots every node that is off, and starts what should run and does not.
-pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
+pub(crate) fn repair(story: &mut Story) -> Result<()> {
     for node in PAIR {
-        if cluster.boot_if_off(node)? {
-            install(cluster, node)?;
+        if story.boot_if_off(node)? {
+            install(story, node)?;
         }
     }
-    pacemaker::repair(cluster)
+    pacemaker::repair(story)
 }
 
-fn install(cluster: &mut Cluster, node: &str) -> Result<()> {
+fn install(story: &mut Story, node: &str) -> Result<()> {
     let what = format!("install the agents that others use on {node}");
-    cluster.stage.lab_does(&what, |nodes| {
+    story.stage.lab_does(&what, |nodes| {
         nodes
             .node(node)
             .write_file("/usr/lib/ocf/resource.d/story/lxc", AGENT, 0o755)?;

@@ -5,11 +5,11 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use uml_lab::Disk;
 
-use crate::cluster::{CLIENT, HOSTS, hosts};
 use crate::engine::Engine;
 use crate::play::Stage;
 use crate::recorder::FOREIGN;
 use crate::stage::{Changes, install_services, posted};
+use crate::story::{CLIENT, HOSTS, hosts};
 
 /// The post's files in a node, which `doctor` reads, and the directory for its corrected ones.
 const POSTED: &str = "/root/posted";

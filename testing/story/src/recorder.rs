@@ -4,9 +4,9 @@ use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 use uml_lab::Lab;
 
-use crate::cluster::hosts;
 use crate::play::Stage;
 use crate::stage::Changes;
+use crate::story::hosts;
 
 /// The program that takes the place of every tool that must not be called.
 const RECORDER: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/recorder"));

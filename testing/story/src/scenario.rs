@@ -7,12 +7,12 @@ use anyhow::Result;
 use crate::automatic;
 use crate::by_hand;
 use crate::chaos::{self, Fault};
-use crate::cluster::{Cluster, other};
 use crate::engine::{Engine, Timeouts};
 use crate::full;
 use crate::losses;
 use crate::result::RunResult;
 use crate::stage::Changes;
+use crate::story::{Story, other};
 
 /// The resource of the short story, and of every sabotage.
 const R0: &str = "r0";
@@ -125,188 +125,182 @@ pub fn play(scenario: Scenario) -> Result<RunResult> {
             _ => None,
         },
     };
-    let mut cluster = Cluster::begin(begin, changes)?;
-    let played = cluster.serve().and_then(|()| match scenario {
-        Scenario::Short => short(&mut cluster),
-        Scenario::Full => full::run(&mut cluster),
-        Scenario::Automatic => automatic::run(&mut cluster, R0),
+    let mut story = Story::begin(begin, changes)?;
+    let played = story.serve().and_then(|()| match scenario {
+        Scenario::Short => short(&mut story),
+        Scenario::Full => full::run(&mut story),
+        Scenario::Automatic => automatic::run(&mut story, R0),
         Scenario::Chaos {
             engine,
             faults,
             limit,
             ..
-        } => chaos::run(&mut cluster, engine, R0, &faults, limit),
+        } => chaos::run(&mut story, engine, R0, &faults, limit),
         Scenario::Losses {
             engine,
             times,
             moves,
             conditions,
             ..
-        } => losses::run(&mut cluster, engine, R0, moves, times, conditions),
-        Scenario::ThreeNodes => three_nodes(&mut cluster),
-        Scenario::PowerCuts { seed, times, .. } => power_cuts(&mut cluster, seed, times),
-        Scenario::ByHand { rounds } => by_hand::compare(&mut cluster, R0, rounds),
-        Scenario::ProtocolA => protocol_a(&mut cluster),
-        Scenario::StaleTakeover => stale_takeover(&mut cluster),
-        Scenario::TwoOwners => two_owners(&mut cluster),
-        Scenario::FalseAnswer => automatic::false_answer(&mut cluster, R0),
-        Scenario::HungOwner => automatic::hung_owner(&mut cluster, R0),
-        Scenario::TwoClusters => automatic::two_clusters(&mut cluster, R0),
+        } => losses::run(&mut story, engine, R0, moves, times, conditions),
+        Scenario::ThreeNodes => three_nodes(&mut story),
+        Scenario::PowerCuts { seed, times, .. } => power_cuts(&mut story, seed, times),
+        Scenario::ByHand { rounds } => by_hand::compare(&mut story, R0, rounds),
+        Scenario::ProtocolA => protocol_a(&mut story),
+        Scenario::StaleTakeover => stale_takeover(&mut story),
+        Scenario::TwoOwners => two_owners(&mut story),
+        Scenario::FalseAnswer => automatic::false_answer(&mut story, R0),
+        Scenario::HungOwner => automatic::hung_owner(&mut story, R0),
+        Scenario::TwoClusters => automatic::two_clusters(&mut story, R0),
     });
     match played {
-        Ok(()) => cluster.end(),
+        Ok(()) => story.end(),
         Err(error) => {
             crate::transcript::show_details();
-            cluster.show_nodes();
+            story.show_nodes();
             Err(error)
         }
     }
 }
 
 /// The story itself.
-fn short(cluster: &mut Cluster) -> Result<()> {
-    let owner = cluster.owner(R0)?;
+fn short(story: &mut Story) -> Result<()> {
+    let owner = story.owner(R0)?;
     let target = other(owner);
-    cluster
-        .stage
-        .act(&format!("switchover: {owner} -> {target}"));
-    cluster.hand_over(R0)?;
+    story.stage.act(&format!("switchover: {owner} -> {target}"));
+    story.hand_over(R0)?;
     let lost = target;
-    cluster.lose_and_return(lost)?;
+    story.lose_and_return(lost)?;
 
-    cluster.stage.act(&format!("switchover back to {lost}"));
-    cluster.hand_over(R0)?;
-    cluster.writes(100)?;
-    cluster.read_stores()?;
-    cluster
+    story.stage.act(&format!("switchover back to {lost}"));
+    story.hand_over(R0)?;
+    story.writes(100)?;
+    story.read_stores()?;
+    story
         .stage
         .act("one more switchover, to verify the second replica");
-    cluster.hand_over(R0)?;
-    let enough = 2000_usize.saturating_sub(cluster.acknowledged());
-    cluster.writes(enough.max(100))
+    story.hand_over(R0)?;
+    let enough = 2000_usize.saturating_sub(story.acknowledged());
+    story.writes(enough.max(100))
 }
 
 /// The service moves around, and continues after one node and then another one is lost; at the end
 /// each copy is read.
-fn three_nodes(cluster: &mut Cluster) -> Result<()> {
-    move_on(cluster)?;
-    move_on(cluster)?;
-    let first = cluster.owner(R0)?;
-    cluster.stage.act(&format!(
+fn three_nodes(story: &mut Story) -> Result<()> {
+    move_on(story)?;
+    move_on(story)?;
+    let first = story.owner(R0)?;
+    story.stage.act(&format!(
         "{first} crashes during writes, two nodes are left"
     ));
-    cluster.lose(first)?;
-    let serves = cluster.owner(R0)?;
-    let second = cluster.next(serves)?;
-    cluster
+    story.lose(first)?;
+    let serves = story.owner(R0)?;
+    let second = story.next(serves)?;
+    story
         .stage
         .act(&format!("{second} fails too: {serves} continues alone"));
-    cluster.lose(second)?;
+    story.lose(second)?;
     for node in [first, second] {
-        cluster.stage.act(&format!("{node} returns and resyncs"));
-        cluster.return_of(node)?;
+        story.stage.act(&format!("{node} returns and resyncs"));
+        story.return_of(node)?;
     }
     for _ in 0..2 {
-        cluster.read_stores()?;
-        move_on(cluster)?;
+        story.read_stores()?;
+        move_on(story)?;
     }
-    let enough = 2000_usize.saturating_sub(cluster.acknowledged());
-    cluster.writes(enough.max(100))
+    let enough = 2000_usize.saturating_sub(story.acknowledged());
+    story.writes(enough.max(100))
 }
 
-fn move_on(cluster: &mut Cluster) -> Result<()> {
-    let owner = cluster.owner(R0)?;
-    let target = cluster.next(owner)?;
-    cluster
-        .stage
-        .act(&format!("switchover: {owner} -> {target}"));
-    cluster.hand_over(R0)
+fn move_on(story: &mut Story) -> Result<()> {
+    let owner = story.owner(R0)?;
+    let target = story.next(owner)?;
+    story.stage.act(&format!("switchover: {owner} -> {target}"));
+    story.hand_over(R0)
 }
 
 /// Both nodes lose power at once, and boot again: the disks contain the flushed data and some of
 /// the rest. Acknowledged records must be there, if the workload flushed them before it answered.
-fn power_cuts(cluster: &mut Cluster, seed: u64, times: u64) -> Result<()> {
+fn power_cuts(story: &mut Story, seed: u64, times: u64) -> Result<()> {
     for seed in seed..seed + times {
-        let owner = cluster.owner(R0)?;
-        cluster
+        let owner = story.owner(R0)?;
+        story
             .stage
             .act(&format!("both nodes lose power during writes, seed {seed}"));
-        cluster.cut_power(owner, seed)?;
-        cluster.cut_power(other(owner), !seed)?;
-        cluster.stage.act("cold start");
+        story.cut_power(owner, seed)?;
+        story.cut_power(other(owner), !seed)?;
+        story.stage.act("cold start");
         for node in [owner, other(owner)] {
-            cluster.boot(node)?;
-            cluster.stage.failover(node, &["up", R0], 0)?;
+            story.boot(node)?;
+            story.stage.failover(node, &["up", R0], 0)?;
         }
-        cluster.stage.failover(owner, &["start", R0], 0)?;
-        cluster.served_by(R0, owner)?;
-        cluster
-            .stage
-            .failover(other(owner), &["wait-sync", R0], 0)?;
+        story.stage.failover(owner, &["start", R0], 0)?;
+        story.served_by(R0, owner)?;
+        story.stage.failover(other(owner), &["wait-sync", R0], 0)?;
     }
     Ok(())
 }
 
 /// With protocol A a write is acknowledged before the other node has it.
-fn protocol_a(cluster: &mut Cluster) -> Result<()> {
-    let lost = cluster.owner(R0)?;
-    cluster.stage.act(&format!(
+fn protocol_a(story: &mut Story) -> Result<()> {
+    let lost = story.owner(R0)?;
+    story.stage.act(&format!(
         "the replication link fails, then {lost}; protocol A"
     ));
-    cluster.stage.cut_replication()?;
-    cluster.writes(40)?;
-    cluster.kill(lost)?;
+    story.stage.cut_replication()?;
+    story.writes(40)?;
+    story.kill(lost)?;
     let target = other(lost);
-    cluster
+    story
         .stage
         .act("a takeover must be refused, and is then forced");
-    cluster.stage.failover(target, &["takeover", R0], 3)?;
+    story.stage.failover(target, &["takeover", R0], 3)?;
     let known = "sabotage: what the link has not carried is given up";
-    cluster.take_over(target, R0, &["--declare-data-current", known])?;
-    cluster.writes(200)
+    story.take_over(target, R0, &["--declare-data-current", known])?;
+    story.writes(200)
 }
 
 /// The other node misses writes, and is forced to serve.
-fn stale_takeover(cluster: &mut Cluster) -> Result<()> {
-    let lost = cluster.owner(R0)?;
+fn stale_takeover(story: &mut Story) -> Result<()> {
+    let lost = story.owner(R0)?;
     let stale = other(lost);
-    cluster
+    story
         .stage
         .act(&format!("{stale} fails, {lost} continues alone"));
-    cluster.lose(stale)?;
-    cluster.writes(300)?;
-    cluster
+    story.lose(stale)?;
+    story.writes(300)?;
+    story
         .stage
         .act(&format!("{lost} fails too, {stale} boots alone"));
-    cluster.kill(lost)?;
-    cluster.boot(stale)?;
-    cluster.stage.failover(stale, &["up", R0], 0)?;
-    cluster
+    story.kill(lost)?;
+    story.boot(stale)?;
+    story.stage.failover(stale, &["up", R0], 0)?;
+    story
         .stage
         .act("a takeover must be refused, and is then forced");
-    cluster.stage.failover(stale, &["takeover", R0], 3)?;
+    story.stage.failover(stale, &["takeover", R0], 3)?;
     let known = "sabotage: the data is known to be old";
-    cluster.take_over(stale, R0, &["--declare-data-current", known])?;
-    cluster.writes(200)
+    story.take_over(stale, R0, &["--declare-data-current", known])?;
+    story.writes(200)
 }
 
 /// A person states that a node is off while it serves.
-fn two_owners(cluster: &mut Cluster) -> Result<()> {
-    let honest = cluster.owner(R0)?;
+fn two_owners(story: &mut Story) -> Result<()> {
+    let honest = story.owner(R0)?;
     let second = other(honest);
-    cluster
+    story
         .stage
         .act("the replication link fails while both nodes run");
-    cluster.part_nodes()?;
-    cluster.stage.act(&format!(
+    story.part_nodes()?;
+    story.stage.act(&format!(
         "{second} gets a false attestation that {honest} is off"
     ));
     let oath = "sabotage: a false attestation that the peer is off";
     let takeover = ["takeover", R0, "--attest", oath];
-    cluster.stage.failover(second, &takeover, 3)?;
+    story.stage.failover(second, &takeover, 3)?;
     let known = "sabotage: a false attestation that nothing was written since";
     let forced = [&takeover[..], &["--declare-data-current", known]].concat();
-    cluster.stage.failover(second, &forced, 0)?;
+    story.stage.failover(second, &forced, 0)?;
     // Both answer to the same address now; the client reaches either of them by chance.
-    cluster.writes(100)
+    story.writes(100)
 }

@@ -7,8 +7,8 @@ use anyhow::Result;
 use fastrand::Rng;
 use testkit::{Effect, Incident, IncidentKind, Link, Targets};
 
-use crate::cluster::{CLIENT, PAIR, other};
 use crate::engine::Engine;
+use crate::story::{CLIENT, PAIR, other};
 
 /// How long a fault lasts, in milliseconds: from less than DRBD needs to notice it to more than a lease.
 const LASTS_MS: std::ops::Range<u64> = 2_000..22_000;

@@ -60,7 +60,7 @@ struct Served {
 }
 
 /// The nodes, the services on them, and the results so far.
-pub(crate) struct Cluster {
+pub(crate) struct Story {
     pub(crate) stage: Stage,
     /// The recorder's directory; the nodes need it while they run.
     _layer: TempDir,
@@ -90,7 +90,7 @@ pub(crate) fn other(node: &str) -> &'static str {
     if node == HOSTS[0] { HOSTS[1] } else { HOSTS[0] }
 }
 
-impl Cluster {
+impl Story {
     /// Boots the nodes and creates the files that an operator would provide.
     pub(crate) fn begin(begin: Instant, changes: Changes) -> Result<Self> {
         let names: Vec<_> = hosts(changes).collect();
