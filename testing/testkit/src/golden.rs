@@ -3,12 +3,8 @@
 use std::fs;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
 use crate::workspace::workspace_root;
-
-/// Tests that run in parallel may update different sections of one file.
-static FILES: Mutex<()> = Mutex::new(());
 
 /// Asserts that the file at `path`, relative to the workspace root, equals `actual`.
 #[track_caller]
@@ -31,7 +27,9 @@ fn section(text: &str, begin: &str, end: &str) -> Option<Range<usize>> {
 
 #[track_caller]
 fn check_range(path: &Path, actual: &str, locate: impl Fn(&str) -> Option<Range<usize>>) {
-    let _guard = FILES.lock().unwrap_or_else(PoisonError::into_inner);
+    // Tests in several threads or processes may update different sections of one file.
+    let checkout = fs::File::open(workspace_root()).unwrap();
+    checkout.lock().unwrap();
     let write = std::env::var_os("GOLDEN").is_some_and(|value| value == "write");
     let (file, name) = (workspace_root().join(path), path.display());
     let mut text = match fs::read_to_string(&file) {
