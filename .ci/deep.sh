@@ -2,50 +2,49 @@
 # The commands of the deep parts.
 
 # The test programs of each part. Those that none names are in deep-tools.
-declare -A deep_programs=([drbd]='drbd-.*' [btrfs]='btrfs-ops/.*' [lxc]='lxc-rs/.*' [lab]='uml-lab/.*'
-    [arbiter]='ha-arbiter/.*' [pacemaker]=tools/pacemaker [agent]=tools/agent [upgrade]=compat/gate
-    [copies]=tools/faithful [crashes]=tools/crashes [life-cycle]=tools/life_cycle)
+declare -A deep_programs=([drbd]='package(drbd-*)' [btrfs]='package(btrfs-ops)' [lxc]='package(lxc-rs)' [lab]='package(uml-lab)'
+    [arbiter]='package(ha-arbiter)' [pacemaker]='binary_id(tools::pacemaker)' [agent]='binary_id(tools::agent)'
+    [upgrade]='binary(gate)' [copies]='binary(faithful)' [crashes]='binary(crashes)' [life-cycle]='binary(life_cycle)'
+    [story]='binary(demo)')
 
 deep_tests() {
-    local but=
-    [ "$1" != tools ] || but=$(IFS='|' && echo "${deep_programs[*]}")
-    BUT=$but some_pass test_programs "${deep_programs[$1]:-.*}" --ignored deep_ --skip drbd9_ --skip deep_valgrind --skip deep_an_agent_is_killed
+    local programs=${deep_programs[$1]:-not ($(IFS='|' && echo "${deep_programs[*]}"))}
+    run_tests "$programs & test(deep_) - test(/drbd9_|deep_valgrind|deep_an_agent_is_killed/)" --run-ignored only
 }
 
-# They wait for leases and back-offs. The part drbd-9 plays them with quorum.
+# play_scenarios FILTERSET [OPTION...]: scenarios often wait for leases and back-offs, so two run on each CPU.
+play_scenarios() {
+    run_tests "binary(scenarios) & ($1)" --test-threads "$(($(nproc) * 2))" "${@:2}"
+}
+
+# The tests in Rust that CI leaves out.
+long_tests() {
+    run_tests 'not default() - binary(scenarios)' --profile ci --ignore-default-filter
+}
+
+# The part drbd-9 plays them with quorum.
 agent_scenarios() {
-    local failed=0
-    # shellcheck disable=SC2016 # for awk
-    play_scenarios '$2 !~ /^(quorum|default)$/' testing/scenarios/agent/*.txt || failed=1
-    # shellcheck disable=SC2016 # for awk
-    JOBS=1 play_scenarios '$2 == "default"' testing/scenarios/agent/*.txt || failed=1
-    return $failed
-}
-
-found_scenarios() {
-    # shellcheck disable=SC2016 # for awk
-    play_scenarios '$2 !~ /^(one-slot|quorum|three-copies)$/' testing/scenarios/found/*.txt
+    play_scenarios 'test(/^agent\//)'
 }
 
 # The tests that have less or nothing to do on DRBD 8.4, and those of held writes.
 drbd_9() {
     local files failed=0
-    mapfile -t files < <(grep -lE '^cluster.* (one-slot|quorum|three-copies)|^# On DRBD 9 too' testing/scenarios/{,agent/,found/}*.txt)
-    # shellcheck disable=SC2016 # for awk
-    play_scenarios '$2 !~ /^(etcd|default)$/' "${files[@]}" || failed=1
-    some_pass test_programs 'drbd-(conf|nl|md)/lab|tools/held' || failed=1
-    some_pass test_programs '.*' --ignored drbd9_ && return $failed
+    files=$(cd testing/scenarios && grep -rlE --include='*.txt' '^cluster.* (one-slot|quorum|three-copies)|^# On DRBD 9 too' |
+        sed -E 's/(.*)\.txt$/test(#\1::*)/' | paste -sd'|')
+    play_scenarios "($files) - test(/::(etcd|default)$/)" --run-ignored all || failed=1
+    run_tests '(package(drbd-*) & binary(lab) | binary(held)) - test(drbd84_refuses_three_nodes)' || failed=1
+    run_tests 'test(drbd9_)' --run-ignored only && return $failed
 }
 
 # Btrfs reports damage differently since Linux 6.4.
 newer_kernel() {
-    # shellcheck disable=SC2016 # for awk
-    some_pass test_programs btrfs-ops/lab &&
-        play_scenarios '$2 == "manual"' testing/scenarios/{verify-and-scrub-find-damage,damage-stays-on-its-node,a-full-store-moves}.txt
+    run_tests 'binary_id(btrfs-ops::lab)' &&
+        play_scenarios 'test(/^(verify-and-scrub-find-damage|damage-stays-on-its-node|a-full-store-moves)::manual$/)'
 }
 
 histories() {
-    HISTORIES=100000 some_pass test_programs ha-failover/lib whatever_happens
+    HISTORIES=100000 run_tests 'kind(lib) & test(whatever_happens)'
 }
 
 # The pages as a book.
@@ -54,14 +53,14 @@ book() {
 }
 
 killed_agent() {
-    POINTS=$1/3 some_pass test_programs "${deep_programs[agent]}" --ignored deep_an_agent_is_killed
+    POINTS=$1/3 run_tests 'test(deep_an_agent_is_killed)' --run-ignored only
 }
 
 # The calls into liblxc and libblkid.
 under_valgrind() {
     local runner='valgrind -q --error-exitcode=99 --leak-check=full --show-leak-kinds=definite --errors-for-leak-kinds=definite'
-    some_pass test_programs "${deep_programs[lxc]}" --ignored deep_valgrind &&
-        some_pass cargo test --config "target.'cfg(all())'.runner='$runner'" -p drbd-md --test files -- a_blank_file create_refuses_to_overwrite create_overwrites_several
+    run_tests 'test(deep_valgrind)' --run-ignored only &&
+        cargo nextest run --config "target.'cfg(all())'.runner='$runner'" -p drbd-md --test files -- a_blank_file create_refuses_to_overwrite create_overwrites_several
 }
 
 # Codecs and parsers in Rust's interpreter, which finds undefined behaviour; for a processor of each byte order.
@@ -70,7 +69,7 @@ miri() {
     for processor in x86_64 s390x; do
         while read -r crate tests filters; do
             # shellcheck disable=SC2086 # the filters are words
-            MIRIFLAGS=-Zmiri-disable-isolation PROPTEST_CASES=4 some_pass cargo +nightly miri test -q \
+            MIRIFLAGS=-Zmiri-disable-isolation PROPTEST_CASES=4 cargo +nightly miri nextest run \
                 --target "$processor-unknown-linux-gnu" -p "$crate" "$tests" -- $filters </dev/null || return
         done < <(grep '^[a-z]' .ci/miri)
     done
@@ -82,7 +81,7 @@ big_endian() {
     [ -d "$(rustc --print target-libdir --target $processor)" ] || rustup target add $processor || return
     CARGO_TARGET_S390X_UNKNOWN_LINUX_GNU_LINKER=s390x-linux-gnu-gcc \
         CARGO_TARGET_S390X_UNKNOWN_LINUX_GNU_RUNNER="qemu-s390x -L /usr/s390x-linux-gnu" \
-        some_pass cargo test -q --no-fail-fast --target $processor -p drbd-nl -p drbd-md -p drbd-conf -p btrfs-ops --lib \
+        cargo nextest run --target $processor -p drbd-nl -p drbd-md -p drbd-conf -p btrfs-ops --lib \
         -- --skip crash:: # These need libblkid.
 }
 
@@ -92,8 +91,8 @@ debian_13() {
     debian_tree "$tree" trixie attr,btrbk,btrfs-progs,busybox-static,dmsetup,drbd-utils,e2fsprogs,fdisk,gcc,iproute2,jq,kmod,libbtrfsutil-dev,libc6-dev,lxc,openssh-client,openssh-server,rsync,strace,systemd-sysv,tzdata,uidmap || return
     local -x LAB_ROOT LAB_SEE=$PWD
     LAB_ROOT=$(realpath "$tree")
-    test_programs '.*/(lab|backup|crashes|doctor|drbdmeta|faults|grow|guide|stores)' &&
-        play_scenarios 1 testing/scenarios/{adoption-and,a-hung-disk,a-partition,a-returning-node,obstacles,switchovers-lose,two-stores,wrong-input}*.txt
+    run_tests 'kind(test) & binary(/^(lab|backup|crashes|doctor|drbdmeta|faults|grow|guide|stores)$/)' --test-threads "$(($(nproc) * 2))" &&
+        play_scenarios 'test(/^(adoption-and|a-hung-disk|a-partition|a-returning-node|obstacles|switchovers-lose|two-stores|wrong-input)/)'
 }
 
 # The least versions that Cargo.toml names have what is used of them.
@@ -131,17 +130,6 @@ publish() {
 deny() {
     command -v cargo-deny >/dev/null || cargo install -q --locked cargo-deny || return
     cargo deny --all-features check licenses bans sources
-}
-
-# All of it, and 20 power cuts: with fsync nothing may be lost, without it something must be.
-deep_story() {
-    local run=("$target/debug/story")
-    build_programs || return
-    "${run[@]}" --full --json "$target/story-full.json" --svg "$target/story-full.svg" &&
-        "${run[@]}" --auto --json "$target/story-auto.json" &&
-        "${run[@]}" --power-cuts 20 --json "$target/story-power-cuts.json" &&
-        .ci/story "$target" no-fsync:lost --power-cuts 20 &&
-        .ci/story "$target" hung-owner:dual_owner && .ci/story "$target" two-clusters:dual_owner
 }
 
 # Rows that are lost on purpose must fail the verdict.

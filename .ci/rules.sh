@@ -54,6 +54,17 @@ rules() {
         'failover/ha-container/src/*.rs' ':!failover/ha-container/src/'{usage,outside,archive/input}.rs lxc-rs/src/{shift,tree}.rs \
         btrfs-ops/src/nested.rs 'failover/ha-failover/src/node/snapshots/*.rs' failover/ha-failover/src/node/containers/{create,delete}.rs \
         failover/ha-admin/src/server/container{,/guest}.rs 'failover/ha-backup/src/restore*.rs' failover/ha-backup/src/{collect,parts,staging}.rs || failed=1
+    named_tests_exist || failed=1
+    return $failed
+}
+
+# nextest accepts a filter for a test that no longer exists, so a renamed one would leave its tier unnoticed.
+named_tests_exist() {
+    local name failed=0
+    for name in $(sed '/^#/d' .config/nextest.toml | grep -oE 'test\([a-z][^)]*' | cut -d'(' -f2 | sort -u); do
+        [ -e "testing/scenarios/${name%::}.txt" ] || git grep -qF "fn $name(" -- '*.rs' ||
+            { echo ".config/nextest.toml names $name, which is no test" && failed=1; }
+    done
     return $failed
 }
 

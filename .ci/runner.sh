@@ -40,14 +40,14 @@ execute() {
     echo "$status $(cat "$result.times")" >"$result"
 }
 
-# start_lane NICENESS PART...: runs those that are selected one after another, in the background; `run_part` waits for them.
-start_lane() {
+# start_in_background PART...: runs those that are selected one after another, in idle time; `run_part` waits for them.
+start_in_background() {
     local part lane=()
-    for part in "${@:2}"; do
+    for part; do
         ! selected "$part" || lane+=("$part")
     done
     (
-        renice -n "$1" -p $BASHPID >/dev/null
+        renice -n 19 -p $BASHPID >/dev/null
         for part in "${lane[@]}"; do execute "$part" &>"$target/$part.log"; done
     ) &
     for part in "${lane[@]}"; do pid_of[$part]=$!; done
@@ -68,10 +68,6 @@ run_part() {
         read -r status seconds user system <"$scratch/$1.result" || status=1
         result=failed
         [ "$status" != 0 ] || result=passed
-        # The summary repeats failed jobs. A part without jobs counts as one.
-        if [ $result = failed ] && [ -n "${pid_of[$1]:-}" ] && ! grep -q '^FAILED: .*(exit status [0-9]*)$' "$target/$1.log"; then
-            cp "$target/$1.log" "$FAILED_JOBS/$1"
-        fi
         if [ "${tier_of[$1]}" = deep ]; then
             [ "$seconds" -le "${budget_of[$1]}" ] || reason="over its budget of ${budget_of[$1]} s"
             record "$1" "$result" "$seconds"

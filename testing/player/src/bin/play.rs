@@ -20,9 +20,6 @@ struct Options {
     /// Plays on this cluster instead of those that the file names, such as manual, etcd or default.
     #[arg(long, value_name = "SHAPE")]
     cluster: Option<Shape>,
-    /// Only checks the files' syntax, and prints each with each of its clusters.
-    #[arg(long)]
-    list: bool,
     /// The format is described in testing/scenarios/README.md.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
@@ -59,10 +56,6 @@ fn run(options: &Options) -> Result<bool, String> {
             .map(move |shape| (file.display(), script, *shape))
     });
     let mut out = io::stdout();
-    if options.list {
-        plays.for_each(|(file, _, shape)| _ = writeln!(out, "{file} {shape}"));
-        return Ok(true);
-    }
     let programs = &player::find_programs(&options.programs)?;
     let mut all_passed = true;
     for (file, script, shape) in plays {
