@@ -166,7 +166,7 @@ fuzzing() {
 declare -A mutated=(
     [decide]=drbd-nl/src/model [merge]=drbd-nl/src/model [decode]=drbd-nl/src/message [watch]=drbd-nl/src [wait]=drbd-nl/src
     [retention]=btrfs-ops/src
-    [takeover]=failover/ha-failover/src/planner [ownership]=failover/ha-failover/src/model [exec]=failover/ha-failover/src
+    [takeover]=failover/ha-core/src/planner [ownership]=failover/ha-core/src/model [exec]=failover/ha-core/src
 )
 
 # Of the changes that cargo-mutants makes to what decides and decodes, the tests have to notice nine in ten.

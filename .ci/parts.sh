@@ -62,6 +62,8 @@ features() {
     optimized cargo check -q -p drbd-nl -p drbd-conf -p drbd-md -p lxc-rs -p btrfs-ops -p node-ops \
         --no-default-features --lib &&
         optimized cargo check -q -p drbd-conf --features drbd-nl --lib &&
+        # The planner and the executor, without the code that opens files.
+        optimized cargo check -q -p ha-core --lib &&
         optimized cargo check -q -p ha-failover -p compat --no-default-features --lib &&
         # As ./demo builds them.
         optimized cargo check -q -p tools -p story --no-default-features &&

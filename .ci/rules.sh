@@ -22,7 +22,7 @@ rules() {
     forbid 'a library runs a tool that the project replaces' \
         '/Command::new\("(drbd|lxc-|btrfs")/ { found() }' '*/src/*.rs' ':!testing/uml-lab' ':!testing/testkit' || failed=1
     forbid 'these macros panic on a closed pipe; use tools::answer or tools::complain' \
-        '!tests && /print(ln)?!\(/ { found() }' 'failover/tools/src/*.rs' 'failover/ha-*/src/*.rs' ':!failover/ha-arbiter/src/check*' ':!failover/ha-failover/src/sim*' || failed=1
+        '!tests && /print(ln)?!\(/ { found() }' 'failover/tools/src/*.rs' 'failover/ha-*/src/*.rs' ':!failover/ha-arbiter/src/check*' ':!failover/ha-core/src/sim*' ':!failover/ha-failover/src/sim*' || failed=1
     forbid '`#[deprecated]` has no effect on a re-export; deprecate a type alias or a function' '
         /^ *pub use / && deprecated { found() }
         !/^ *#\[/ { deprecated = 0 }
@@ -35,11 +35,14 @@ rules() {
         $0 == end { inside = 0 }' '*.rs' || failed=1
     # A step that has timed out must start no further change, so all changes pass through one function.
     # The detached helper's exchange runs no step.
-    forbid 'a step changes something without Node::change' '
+    forbid 'a step changes something without Operation::change' '
         FNR == 1 { p1 = p2 = p3 = "" }
-        !tests && /(mounts::(mount_btrfs|(try_)?unmount|mkfs_btrfs(_with)?)|modules::(load|set_parameter)|partitions::(create_single|grow)|drbd_md::(create|wipe|apply_activity_log|move_after_grow)|arp::announce|btrfs_ops::(delete_path|delete_nested_path|resize)|files::(make_dir|open)|fs::remove_file)\(|\.(snapshot_path|snapshot_nested|commit|shutdown|write_ledger|secondary)\(|container\.(start|stop)\(|drbd\.run\(|record\.write\(/ &&
+        !tests && /(mounts::(mount_btrfs|(try_)?unmount|mkfs_btrfs(_with)?)|modules::(load|set_parameter)|partitions::(create_single|grow)|drbd_md::(create|wipe|apply_activity_log|move_after_grow)|arp::announce|btrfs_ops::(delete_path|delete_nested_path|resize)|files::(make_dir|open)|fs::remove_file)\(|\.(snapshot_path|snapshot_nested|commit|shutdown|write_ledger|secondary)\(|container\.(start|stop)\(|drbd\.run\(|record\.write\(|owner::write\(/ &&
             ($0 p1 p2 p3) !~ /(change|tidy)\(/ { found() }
-        { p3 = p2; p2 = p1; p1 = $0 }' 'failover/ha-failover/src/node/*.rs' ':!failover/ha-failover/src/node/'{armed,confirmation/exchange}.rs || failed=1
+        { p3 = p2; p2 = p1; p1 = $0 }' 'failover/ha-node/src/node/*.rs' ':!failover/ha-node/src/node/'{armed,confirmation/exchange}.rs || failed=1
+    forbid 'ha-core plans and executes without access to the host' \
+        '!tests && /(^|[^_a-z])(fs|process|net|env)::[a-zA-Z{]/ && !/net::\{?(Ip|SocketAddr)/ { found() }' \
+        'failover/ha-core/src/'{model,planner,exec,event}'*.rs' ':!failover/ha-core/src/model/records/maintenance/file.rs' || failed=1
     # These crates write users' data: with private modes, exclusively, and never through a symbolic link.
     forbid 'a file or directory is created without node_ops::files' \
         '!tests && /File::create|(^|[^_])fs::(write|copy|create_dir)|DirBuilder|\.create(_new)?\(true\)/ { found() }' \
@@ -52,7 +55,7 @@ rules() {
         '!tests && /(^|[^_a-z])fs::[a-z]|File::(open|options|create)|OpenOptions|files::(replace|open|create|Replacement)|_path\(.*Options|l?chown\(|\.(exists|canonicalize|symlink_metadata|read_dir|read_link)\(\)/ &&
             !/^use / { found() }' \
         'failover/ha-container/src/*.rs' ':!failover/ha-container/src/'{usage,outside,archive/input}.rs lxc-rs/src/{shift,tree}.rs \
-        btrfs-ops/src/nested.rs 'failover/ha-failover/src/node/snapshots/*.rs' failover/ha-failover/src/node/containers/{create,delete}.rs \
+        btrfs-ops/src/nested.rs 'failover/ha-node/src/node/snapshots/*.rs' failover/ha-node/src/node/containers/{create,delete}.rs \
         failover/ha-admin/src/server/container{,/guest}.rs 'failover/ha-backup/src/restore*.rs' failover/ha-backup/src/{collect,parts,staging}.rs || failed=1
     named_tests_exist || failed=1
     return $failed

@@ -14,9 +14,9 @@
 
 use benches::rival::{median, output, system_calls, timed};
 use drbd_nl::Drbd;
-use ha_failover::ledger::StateDir;
 use ha_failover::status::status;
 use ha_failover::{Cluster, Request, operate};
+use ha_node::state::ledger::StateDir;
 use std::error::Error;
 use std::fmt::Write;
 use std::fs;

@@ -9,10 +9,11 @@ use std::path::PathBuf;
 use std::{env, fs};
 
 /// The directory of each crate, and how the commands of the tools that it replaces begin.
-const CRATES: [(&str, &str); 4] = [
+const CRATES: [(&str, &str); 5] = [
     ("drbd-nl", "drbd"),
     ("lxc-rs", "lxc-"),
     ("btrfs-ops", "btrfs "),
+    ("failover/ha-core", "failover "),
     ("failover/ha-failover", "failover "),
 ];
 
@@ -26,6 +27,8 @@ fn example_in(comment: &[&str]) -> Option<String> {
     let lines = comment.iter().filter_map(|line| line.strip_prefix("///"));
     let block = lines.skip_while(|line| *line != " ```no_run").skip(1);
     let code = block.take_while(|line| *line != " ```");
+    // The examples of ha-core name it as its users do.
+    let code = code.filter(|line| *line != " # use ha_core as ha_failover;");
     let code: Vec<_> = code.map(|line| line.trim_start_matches(" # ")).collect();
     (!code.is_empty()).then(|| code.join("\n"))
 }

@@ -6,8 +6,8 @@ mod faults;
 
 use std::collections::BTreeMap;
 
+use ha_core::model::records::ledger::OwnerRecord;
 use ha_failover::facts::{Disk, Drbd, Link, PeerFacts, PeerVolume, Role, VolumeFacts};
-use ha_failover::ledger::OwnerRecord;
 use ha_failover::{Attestation, Code, Facts, Finding, Severity};
 
 use crate::model::blueprint::{ContainerHost, Inspection};

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use ha_arbiter::etcd::EtcdOptions;
 use ha_arbiter::{Config, Members, Node};
+use ha_core::secret::Secret;
 use ha_failover::facts::ConfProblem;
 use ha_failover::placement::{Automatic, EngineKind, EngineLost};
-use ha_failover::secret::Secret;
 use ha_failover::{Facts, Resource, agent};
 use ring::hmac;
 

@@ -36,7 +36,7 @@ const MAX_BATCH: usize = 1000;
 /// [`AlreadyRunning`](crate::ErrorKind::AlreadyRunning) or [`System`](crate::ErrorKind::System).
 /// While any resource is usable or active, a misconfigured one is only reported in the status.
 pub fn run(cluster: &Cluster, mut stop: UnixStream) -> Result<()> {
-    ha_failover::node::allow_files(cluster.placement());
+    ha_node::node::allow_files(cluster.placement());
     let cluster = cluster.clone().for_agent();
     let me = cluster.name();
     if !cluster
@@ -54,12 +54,12 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream) -> Result<()> {
     let listener = server::bind(&resolve(agent::SOCKET))?;
     // First of all: after a crash the device is still counting down.
     let watchdog = Watchdog::start(&cluster)?;
-    if let Err(e) = ha_failover::silence::stay_resident() {
+    if let Err(e) = ha_node::node::silence::stay_resident() {
         tracing::warn!(
             "cannot lock the program in memory, so a hung system disk can stall it: {e}"
         );
     }
-    let _threads = ha_failover::threads::Reuse::begin();
+    let _threads = ha_node::threads::Reuse::begin();
     let (messages, inbox) = mpsc::channel();
     let sender = messages.clone();
     let notify: Notify = Arc::new(move |input| drop(sender.send(Message::Input(input))));

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use ha_failover::node::PointHook;
+use ha_node::node::PointHook;
 use nix::time::{ClockId, clock_gettime};
 
 use crate::error::{Error, Result};

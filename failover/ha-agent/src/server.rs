@@ -118,7 +118,7 @@ impl Server {
                 if cluster.placement().local != self.cluster.placement().local {
                     return Err("a change of [local] needs a restart of failover-agent".into());
                 }
-                ha_failover::node::allow_files(cluster.placement());
+                ha_node::node::allow_files(cluster.placement());
                 let loaded = loader
                     .load(&cluster, resource.as_deref())
                     .map_err(|e| e.to_string())?;

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use ha_arbiter::etcd::Known;
 use ha_arbiter::quorum::Counted;
+use ha_core::model::quorum;
 use ha_failover::facts::Role;
-use ha_failover::{Facts, Resource, Severity, quorum};
+use ha_failover::{Facts, Resource, Severity};
 
 use crate::config::{self, ArbiterConfig};
 use crate::error::{Error, Result};

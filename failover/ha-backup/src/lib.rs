@@ -29,7 +29,6 @@ mod layout;
 mod lineage;
 mod location;
 mod manifest;
-#[doc(hidden)]
 pub mod migration;
 mod mounted;
 mod note;

@@ -53,7 +53,7 @@ impl Repository {
                 "{}: cannot record in {target} whether the container was removed",
                 shown(&container)
             ));
-            failures.extend(sent.err().filter(|e| e.kind() != ErrorKind::RemoteTooOld));
+            failures.extend(sent.err());
         }
     }
 

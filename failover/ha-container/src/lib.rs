@@ -8,7 +8,6 @@ pub mod export;
 pub mod exposure;
 pub mod identity;
 pub mod import;
-#[doc(hidden)]
 pub mod migration;
 mod mount;
 mod outside;

@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::fmt;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -13,39 +12,10 @@ use confined_fs::Dir;
 use node_ops::holders::{self, By, Holder};
 use node_ops::paths::{resolve, resolve_where};
 use node_ops::{mounts, shown};
-use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
 use crate::usage::{Usage, Used};
-
-/// A use of some data.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct User {
-    /// The container; `None` for the host, or a process that belongs to no known container.
-    pub container: Option<String>,
-    /// What it does, such as `names PATH in lxc.mount.entry`.
-    pub how: String,
-}
-
-impl User {
-    /// Describes a use.
-    pub fn new(container: Option<&str>, how: impl Into<String>) -> Self {
-        Self {
-            container: container.map(str::to_owned),
-            how: how.into(),
-        }
-    }
-}
-
-impl fmt::Display for User {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.container {
-            Some(name) => write!(f, "container {} {}", shown(name), self.how),
-            None => write!(f, "the host {}", self.how),
-        }
-    }
-}
+pub use node_ops::DataUser as User;
 
 /// Whether the container whose data is examined may be running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -21,17 +21,18 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 
-use crate::base::{runtime, threads};
 use crate::control::cluster::Cluster;
+use crate::control::peer::Session;
 use crate::control::peer::protocol::{PeerRequest, PeerState};
-use crate::control::peer::{Session, Ssh};
-use crate::model::facts::Drbd;
-use crate::node::Node;
-use crate::node::confirmation::{ASK_FOR, Testimony, run_exchange};
-use crate::node::nudge::any_pause_noted;
-use crate::placement::Resource;
-use crate::state::resync_markers::{Marker, MarkerKind, UNCONFIRMED_RESYNC_DIR};
-use crate::state::running::PidFile;
+use ha_core::model::facts::Drbd;
+use ha_core::placement::Resource;
+use ha_core::runtime;
+use ha_node::node::Node;
+use ha_node::node::confirmation::{ASK_FOR, Testimony, run_exchange};
+use ha_node::node::nudge::any_pause_noted;
+use ha_node::state::resync_markers::{Marker, MarkerKind, UNCONFIRMED_RESYNC_DIR};
+use ha_node::state::running::PidFile;
+use ha_node::threads;
 
 /// How long a command waits to tell the peers that this node has left.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -164,39 +165,9 @@ impl Cluster {
             Some(working.is_some() && step.step == "await-peer-secondary" && step.outcome.is_none())
         };
         let mut peers = resource.others(self.name());
-        peers.retain(|peer| !self.is_simulated() && target.is_none_or(|target| target == *peer));
+        peers.retain(|peer| target.is_none_or(|target| target == *peer));
         let waiting = peers.iter().find(|peer| is_waiting(peer) == Some(true));
         waiting.map(|peer| (*peer).to_owned())
-    }
-}
-
-impl Node {
-    /// Waits until the replicas are in sync, and records that. A standby only needs to match the
-    /// active node. `shows` receives DRBD's state whenever it may have changed.
-    ///
-    /// The resource's lock is taken only to record the result, so other operations can run
-    /// meanwhile.
-    ///
-    /// Fails early if the connection is StandAlone, or the replicas differ and no resync is
-    /// running.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::Observe`](crate::ErrorKind::Observe) with the reason, also at the deadline;
-    /// [`ErrorKind::State`](crate::ErrorKind::State) when it cannot be recorded.
-    #[doc(hidden)]
-    pub fn wait_sync(
-        &mut self,
-        deadline: Duration,
-        shows: &mut dyn FnMut(&Drbd),
-    ) -> crate::Result<()> {
-        self.wait_until_confirmed(deadline, shows, &|resource, local, peer| {
-            testimony_of(
-                Session::open(&Ssh::to(resource, peer)).ok()?,
-                resource,
-                local,
-            )
-        })
     }
 }
 

@@ -5,5 +5,6 @@ pub(crate) mod authority;
 pub(crate) mod backend;
 pub(crate) mod cluster;
 pub mod disarmed;
+pub(crate) mod machine;
 pub mod pacemaker;
 pub mod peer;

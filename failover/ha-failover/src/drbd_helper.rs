@@ -21,17 +21,17 @@ pub use self::conf_handlers::ANSWER;
 pub use self::hooks::INSIDE_HANDLER;
 pub(crate) use self::process::is_invoked;
 pub use self::process::{CONFIRM, SCRUB, spawn};
-use crate::base::exit;
-use crate::base::finding::Code;
-use crate::base::runtime::resolve;
 use crate::confirmation::{self, Look};
 use crate::control::agent::{FenceDecision, FencePeerHandler};
 use crate::control::cluster::Cluster;
-use crate::node::guards::{self, Veto};
-use crate::node::{CURRENT_DIR, SPLIT_BRAIN_DIR, wall_clock};
 use crate::operate::integrity::{self, CheckKind, CheckOptions};
-use crate::placement::DEFAULT_PATH;
-use crate::state::{damage, verify};
+use ha_core::exit;
+use ha_core::finding::Code;
+use ha_core::placement::DEFAULT_PATH;
+use ha_core::runtime::resolve;
+use ha_node::node::guards::{self, Veto};
+use ha_node::node::{CURRENT_DIR, SPLIT_BRAIN_DIR, wall_clock};
+use ha_node::state::{damage, verify};
 
 /// The programs that the helper runs for each event, in addition to its answer.
 pub const HANDLERS: &str = "/etc/ha-failover/handlers.toml";

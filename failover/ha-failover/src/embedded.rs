@@ -4,12 +4,12 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::{env, io};
 
-use crate::base::error::{Error, ErrorKind, Result};
 use crate::control::cluster::{Cluster, host_name};
 use crate::control::peer::COMMAND;
 use crate::drbd_helper::{self, Helper};
 use crate::operate::serve_peer;
-use crate::placement::Placement;
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::placement::Placement;
 
 /// The length of the longest value of DRBD's module parameter `usermode_helper`.
 const HELPER_PATH_MAX: usize = 79;
@@ -22,7 +22,7 @@ impl Cluster {
     /// Each node needs the program under the same path, and it must build the same placement there.
     /// The kernel starts it in `/`, without the user's environment. The path is that of this
     /// process with all symbolic links resolved. If an upgrade changes it, set
-    /// [`Local::usermode_helper`](crate::placement::Local::usermode_helper) to a link that stays.
+    /// [`Local::usermode_helper`](ha_core::placement::Local::usermode_helper) to a link that stays.
     ///
     /// # Errors
     ///

@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 use crate::control::agent::Health;
 use crate::control::disarmed::Disarmed;
 use crate::control::peer::protocol::{self, Hello, PeerRequest};
-use crate::event::Event;
-use crate::placement::Resource;
 use crate::status::{Overview, Status};
+use ha_core::event::Event;
+use ha_core::placement::Resource;
 
 /// The first line that a node sends.
 pub fn greeting() -> Value {

@@ -43,6 +43,9 @@
 //!
 //! This crate does not decide that a peer has failed. For automatic failover, see `ha-agent`.
 //!
+//! The planner and the executor are in [`ha_core`], and the real node is in [`ha_node`]. Structs and variants may
+//! gain fields in any release, so match them with `..`.
+//!
 //! # Calls block
 //!
 //! An operation blocks its thread, possibly for minutes. In an async program, move a clone of the
@@ -52,112 +55,60 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-/// A path in the runtime directory. Unit tests get one that cannot exist, so they never touch the
-/// host's state.
-macro_rules! runtime_path {
-    ($name:literal) => {
-        if cfg!(test) {
-            concat!("/proc/no-ha-failover/", $name)
-        } else {
-            concat!("/run/ha-failover/", $name)
-        }
-    };
-}
-
-mod base;
 mod confirmation;
 mod control;
-#[doc(hidden)]
 pub mod drbd_helper;
 mod embedded;
-mod event;
-#[doc(hidden)]
-pub mod exec;
-#[doc(hidden)]
-pub mod fence;
 #[cfg(feature = "unstable-fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
-#[cfg(test)]
-mod layers;
-mod model;
-#[doc(hidden)]
-pub mod node;
+mod host;
 pub mod operate;
-pub mod placement;
-#[doc(hidden)]
-pub mod planner;
-#[doc(hidden)]
 pub mod preflight;
-#[doc(hidden)]
-pub mod secret;
-#[doc(hidden)]
 pub mod setup;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim;
-mod state;
 pub mod status;
 pub mod watch;
 
-pub use base::{exit, runtime};
-pub use control::{agent, peer};
-#[doc(inline)]
-pub use exec::journal;
-pub use model::facts;
-
-// The other crates of this project use these modules. They are released, so they stay.
-#[doc(hidden)]
-pub use {
-    base::{human, threads},
-    control::{disarmed, pacemaker},
-    model::{action, quorum, readiness, recovery, replica},
-    node::{managers, probe, silence},
-    state::{backups, damage, ledger, marker, verify},
-};
-
-#[doc(hidden)]
-pub use base::done::Done;
-pub use base::done::{Failure, FailureKind};
-pub use base::error::{Error, ErrorKind, Result};
-pub use base::exit_status::ExitStatus;
-pub use base::finding::{Code, Finding, Refusal, Severity};
-pub use base::remedy::{Program, Remedy, Subcommand};
-#[doc(inline)]
-pub use exec::Outcome;
+pub use control::{agent, disarmed, pacemaker, peer};
 #[doc(no_inline)]
 pub use facts::Facts;
-pub use fence::command::CommandFencer;
-#[doc(inline)]
-pub use model::action::Action;
-pub use model::evidence::{Attestation, FenceEvidence, Fencer, Power};
-pub use model::plan::{EvidenceNeed, Irreversible, Lasts, Plan, Step, Undo};
-pub use model::request::{Armed, GrowOptions, ReleaseOptions, Request, Takeover};
-pub use model::what_if::WhatIf;
-pub use node::{NewContainer, Node, SpaceReport, Trouble};
+pub use ha_core::done::{Failure, FailureKind};
+pub use ha_core::error::{Error, ErrorKind, Result};
+pub use ha_core::exec::Outcome;
+pub use ha_core::exit_status::ExitStatus;
+pub use ha_core::finding::{Code, Finding, Refusal, Severity};
+pub use ha_core::model::action::Action;
+pub use ha_core::model::evidence::{Attestation, FenceEvidence, Fencer, Power};
+pub use ha_core::model::facts;
+pub use ha_core::model::plan::{EvidenceNeed, Irreversible, Lasts, Plan, Step, Undo};
+pub use ha_core::model::records::maintenance::Maintenance;
+pub use ha_core::model::request::{Armed, GrowOptions, ReleaseOptions, Request, Takeover};
+pub use ha_core::model::what_if::WhatIf;
+pub use ha_core::planner::group::{GroupPlan, GroupRequest, PeerReport};
+pub use ha_core::planner::plan;
+pub use ha_core::remedy::{Program, Remedy, Subcommand};
+pub use ha_core::{exit, placement, runtime};
+pub use ha_node::fence::command::CommandFencer;
+pub use ha_node::journal;
+pub use ha_node::node::{NewContainer, Node, SpaceReport, Trouble};
+pub use ha_node::state::drills::LastDrill;
+pub use ha_node::state::lock::Lock;
 #[doc(no_inline)]
 pub use operate::try_in_child;
 pub use operate::{
     CancelHandle, Cluster, Event, EventKind, EventRecord, Observer, Planned, Report,
 };
 pub use placement::{Placement, Resource};
-#[doc(inline)]
-pub use planner::group::GroupRequest;
-pub use planner::group::{GroupPlan, PeerReport};
-#[doc(inline)]
-pub use planner::plan;
-pub use state::drills::LastDrill;
-pub use state::lock::Lock;
-pub use state::maintenance::Maintenance;
 pub use status::{Status, Verdict};
 
-// Runs plans step by step, in tests of programs that use this crate.
-#[cfg(any(test, feature = "testing"))]
-#[doc(hidden)]
-pub use {
-    exec::world::World,
-    exec::{Control, Event as StepEvent, Executor, Progress, Watch},
-    model::plan::Runnable,
-};
+/// Gives the unit tests a runtime directory that cannot exist, so they never touch the host's state.
+#[cfg(test)]
+#[ctor::ctor(unsafe)]
+fn isolate_runtime_directory() {
+    ha_core::runtime::relocate("/proc/no-ha-failover").expect("nothing has used it yet");
+}
 
 /// The README's program compiles.
 #[cfg(doctest)]

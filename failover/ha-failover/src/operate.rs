@@ -46,13 +46,7 @@ mod takeover_all;
 #[cfg(test)]
 mod tests;
 
-pub use crate::base::child::{Guard, SupervisorMessage, in_child, try_in_child};
 pub use crate::control::cluster::{CancelHandle, Cluster, HELPER};
-pub use crate::event::{
-    EndOutcome, EndRecord, Event, EventBody, EventKind, EventRecord, FailedStep, GroupRecord,
-    Observer, PlanRecord, Report, SCHEMA, StepOutcome, StepRecord, StepResult, SwitchPlan,
-    SwitchRecord,
-};
 pub use boot::{boot, plan_boot, plan_shutdown, shutdown};
 pub use dry_run::Planned;
 pub use eligibility::{Eligibility, why};
@@ -60,6 +54,12 @@ pub use group::{GroupOptions, group, plan_group};
 pub use guest::{
     announce_step, await_failover, await_healthy_containers, await_standby, set_guest_running,
 };
+pub use ha_core::event::{
+    EndOutcome, EndRecord, Event, EventBody, EventKind, EventRecord, FailedStep, GroupRecord,
+    Observer, PlanRecord, Report, SCHEMA, StepOutcome, StepRecord, StepResult, SwitchPlan,
+    SwitchRecord,
+};
+pub use ha_node::child::{Guard, SupervisorMessage, in_child, try_in_child};
 pub use maintenance::maintenance;
 pub use parallel::GroupReport;
 pub use peer_server::serve_peer;

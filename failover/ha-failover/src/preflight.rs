@@ -23,27 +23,27 @@ mod requirements;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::base::finding::{Code, Finding, Severity};
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
-use crate::model::facts::{Disk, Facts};
-use crate::model::readiness::{self, Blocks};
-use crate::model::request::{Armed, Request};
-use crate::node::Node;
-use crate::node::managers::boot_findings;
-use crate::placement::Resource;
+use ha_core::finding::{Code, Finding, Severity};
+use ha_core::model::facts::{Disk, Facts};
+use ha_core::model::readiness::{self, Blocks};
+use ha_core::model::request::{Armed, Request};
+use ha_core::placement::Resource;
+use ha_node::node::Node;
+use ha_node::node::managers::boot_findings;
 
-pub use crate::base::reserve;
-pub(crate) use crate::model::preflight::{Published, Reuse};
 pub(crate) use exchange::{Reply, exchange};
 pub use fence_devices::take_unfinished;
+pub(crate) use ha_core::model::preflight::{Published, Reuse};
+pub use ha_core::reserve;
 pub use outside_store::mounts_outside_store;
 pub use proposal::Proposal;
 pub use rehearsal::rehearse;
 pub use report::Report;
 use report::is_active;
 pub(crate) use report::{Reports, Subject};
-pub(crate) use requirements::publish;
+pub(crate) use requirements::read_on_host;
 pub use requirements::required_links;
 
 /// The findings that refuse a switchover, from the nodes' reports on one resource.
@@ -95,33 +95,15 @@ pub(crate) fn line(node: &str, finding: &Finding) -> String {
     node_ops::shown(&format!("{node}: {said}; {}", finding.remedy)).to_string()
 }
 
-/// A simulated node has no host to examine, so it supplies the findings.
-fn simulated_findings(cluster: &Cluster) -> Option<Vec<Finding>> {
-    let simulation = cluster.simulation.as_ref()?;
-    Some(simulation.conditions(cluster.name()).preflight)
-}
-
 /// Runs all checks on this node. Requirements that are not in `published` are taken from the state
 /// directory.
-pub(crate) fn check(
+pub(crate) fn check_host(
     cluster: &Cluster,
     subjects: &[Subject<'_>],
     agents: &BTreeMap<String, Health>,
     published: &Published,
     reuse: Reuse,
 ) -> Reports {
-    if let Some(findings) = simulated_findings(cluster) {
-        let report = Report {
-            findings,
-            ..Report::default()
-        };
-        let names = subjects.iter().map(|(resource, _)| resource.name.clone());
-        // Without a finding there is no report, because nothing was checked.
-        return names
-            .filter(|_| !report.findings.is_empty())
-            .map(|name| (name, report.clone()))
-            .collect();
-    }
     let managed = subjects.iter().filter(|(_, f)| !f.ledger.handed_back);
     let managed: Vec<_> = managed.copied().collect();
     let known = requirements::latest(cluster, &managed, published);
@@ -179,7 +161,7 @@ pub(crate) fn check(
 /// # Errors
 ///
 /// If the facts cannot be gathered.
-pub fn obstacle(cluster: &Cluster, resource: &str) -> crate::base::error::Result<Option<Finding>> {
+pub fn obstacle(cluster: &Cluster, resource: &str) -> ha_core::error::Result<Option<Finding>> {
     let mut node = cluster.node(resource)?;
     node.ask_holders(false);
     let facts = node.facts()?;
@@ -204,7 +186,6 @@ pub fn obstacle(cluster: &Cluster, resource: &str) -> crate::base::error::Result
 
 /// The first mount whose data a switchover from this node would leave behind. A move that has no urgent cause, such as a
 /// failback, must not begin with one.
-#[doc(hidden)]
 #[must_use]
 pub fn data_left_behind(resource: &Resource) -> Option<Finding> {
     outside_store::of_placed_containers(resource)
@@ -285,9 +266,16 @@ pub(crate) fn check_handover(
     if !is_served || cluster.for_agent || !matches!(request, Request::Handover { .. }) {
         return Vec::new();
     }
-    if let Some(findings) = simulated_findings(cluster) {
-        return findings;
-    }
+    cluster
+        .machine
+        .handover_obstacles(cluster, (resource, facts))
+}
+
+/// The host's part of [`check_handover`].
+pub(crate) fn check_host_for_handover(
+    cluster: &Cluster,
+    (resource, facts): Subject<'_>,
+) -> Vec<Finding> {
     let subjects = [(resource, facts)];
     let known = requirements::latest(cluster, &subjects, &Published::new());
     let reports = container::check(cluster, &subjects, &known, Reuse::Passes);

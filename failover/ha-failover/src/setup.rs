@@ -19,12 +19,12 @@ use std::path::{Path, PathBuf};
 use drbd_conf::{Config, NodeView};
 use serde::Serialize;
 
-use crate::base::error::{Error, ErrorKind, Result, chain};
-use crate::placement::{Placement, listed};
 pub use check::{Checked, check};
 use containers::Containers;
 pub(crate) use files::tell;
 pub use files::{SetUp, SetupFile, files, others, write};
+use ha_core::error::{Error, ErrorKind, Result, chain};
+use ha_core::placement::{Placement, listed};
 use machine::{Machine, Running};
 use quoting::quoted;
 pub use redact::without_secrets;

@@ -34,13 +34,13 @@ mod warnings;
 #[cfg(test)]
 mod tests;
 
-pub use crate::state::lock::Working;
 pub use checklist::{Check, CheckKind, CheckResult};
 pub use combine::why_not;
 pub(crate) use failovers::Transition;
 pub use failovers::{Failover, FailoverKind};
 pub(crate) use gather::{look, subjects};
 pub use gather::{status, with_warnings};
+pub use ha_core::model::records::lock::Working;
 pub use local::{Status, StatusRecord, worst};
 pub use overview::Overview;
 pub use peers::{Answers, everywhere, peer_obstacle, survey};

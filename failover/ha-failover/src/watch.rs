@@ -11,17 +11,17 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::base::clock::wall_clock;
-use crate::base::error::Result;
-use crate::base::threads;
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
-use crate::model::facts::Facts;
-pub use crate::node::counters::{Counters, Durations, Job, JobKind, Operation, Operations};
-use crate::node::{Inside, Node};
 use crate::status::{Answers, Status, Transition, status};
 pub use crate::status::{Failover, FailoverKind};
 use changes::ChangeDetector;
+use ha_core::clock::wall_clock;
+use ha_core::error::Result;
+use ha_core::model::facts::Facts;
+pub use ha_node::node::counters::{Counters, Durations, Job, JobKind, Operation, Operations};
+use ha_node::node::{Inside, Node};
+use ha_node::threads;
 use peers::Querier;
 pub use snapshot::{Resync, Snapshot, Store};
 
@@ -41,10 +41,8 @@ fn idle_interval(stores: usize) -> Duration {
 #[derive(Debug)]
 pub struct Update {
     /// See [`Update::into_snapshot`].
-    #[doc(hidden)]
     pub picture: Result<Snapshot>,
     /// See [`Update::includes_peers`].
-    #[doc(hidden)]
     pub whole: bool,
 }
 
@@ -207,7 +205,7 @@ struct ResourceCache {
 
 impl ResourceCache {
     fn read_journal(&mut self, name: &str, node: &Node) {
-        let length = node.journal_length();
+        let length = node.records().journal_length();
         if length != self.journal_length
             && let Ok(history) = node.history()
         {

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ha_failover::recovery::{Attempts, Check, Policy};
+use ha_core::model::recovery::{Attempts, Check, Policy};
 use node_ops::files;
 
 use crate::error::{Error, Result};

@@ -73,7 +73,7 @@ impl FeedState {
             let why = self.trouble.as_deref();
             return Some(format!(
                 "no update for {}: {}",
-                ha_failover::human::seconds(updated_at.elapsed().as_secs()),
+                ha_core::human::seconds(updated_at.elapsed().as_secs()),
                 why.unwrap_or("`failover watch` does not respond")
             ));
         }

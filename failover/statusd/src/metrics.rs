@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ha_core::model::records::backups::{BackupJob, BackupState, ContainerBackup};
 use ha_failover::agent::Health;
-use ha_failover::backups::{BackupJob, BackupState, ContainerBackup};
 use ha_failover::exit;
 use ha_failover::facts::{Disk, Drbd, Facts, Link, PeerFacts, Role};
-use ha_failover::node::ContainerUsage;
 use ha_failover::watch::{Counters, Durations, Resync, Snapshot, Store};
+use ha_node::node::ContainerUsage;
 
 use crate::feed::FeedState;
 

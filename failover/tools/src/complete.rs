@@ -43,7 +43,7 @@ fn names_in(placement: &Placement, id: &str) -> Vec<String> {
             resources().flat_map(|r| r.nodes.keys().cloned()).collect()
         }
         "snapshot" => resources()
-            .flat_map(ha_failover::node::snapshot_names)
+            .flat_map(ha_node::node::snapshot_names)
             .collect(),
         _ => BTreeSet::new(),
     };

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ha_failover::node::PointHook;
 use ha_failover::operate::{EventBody, EventRecord};
 use ha_failover::{Cluster, Event, EventKind};
+use ha_node::node::PointHook;
 use nix::sys::signal::{Signal, kill};
 
 /// What happens at a named point, such as `before:STEP`, `after:STEP` or `in:STEP:POINT`.

@@ -25,7 +25,7 @@ pub mod man;
 pub use drill::{picture, workload};
 pub use ha_failover::drbd_helper::{HANDLERS, INSIDE_HANDLER};
 pub use ha_failover::exit::{self, fence_peer};
-pub use ha_failover::node::allow_files;
+pub use ha_node::node::allow_files;
 
 /// Prints to standard output and returns `status`, or an error status if writing fails.
 /// A closed pipe is not an error.

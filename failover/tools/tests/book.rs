@@ -165,7 +165,7 @@ fn codes_reference_matches_the_finding_codes() {
 #[test]
 fn exit_status_reference_lists_exactly_the_defined_statuses() {
     let page = read(&root().join("docs/reference/exit-statuses.md"));
-    let code = include_str!("../../ha-failover/src/base/exit.rs").lines();
+    let code = include_str!("../../ha-core/src/base/exit.rs").lines();
     let statuses = code.filter_map(|line| line.strip_prefix("pub const ")?.split_once(": u8 = "));
     let mut seen = 0;
     for (name, number) in statuses {

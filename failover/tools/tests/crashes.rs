@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use ha_failover::ledger::StateDir;
+use ha_node::state::ledger::StateDir;
 use testkit::{Cluster, DEADLINE, Run};
 use uml_lab::{Command, Disk, Lab};
 
@@ -35,7 +35,7 @@ struct Case {
 
 /// Before the step, at each point inside it directly after a change to the system, and after it.
 fn points(step: &str) -> Vec<String> {
-    let inside = ha_failover::action::points(step);
+    let inside = ha_core::model::action::points(step);
     let inside = inside.iter().map(|point| format!("in:{step}:{point}"));
     [format!("before:{step}")]
         .into_iter()

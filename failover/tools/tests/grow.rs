@@ -269,7 +269,7 @@ fn deep_rerun_completes_a_grow_killed_at_every_point() {
     serve_second(&cluster);
     let mut mib = 256;
     for step in ["grow-device", "grow-store", "record-seen"] {
-        let inside = ha_failover::action::points(step).iter();
+        let inside = ha_core::model::action::points(step).iter();
         let inside = inside.map(|point| format!("in:{step}:{point}"));
         let before = [format!("before:{step}")].into_iter();
         for at in before.chain(inside).chain([format!("after:{step}")]) {

@@ -68,7 +68,7 @@ fn stop_with_fail_held_writes_recovers_from_a_false_attestation() {
         assert!(format!("{refused:?}").contains("--fail-held-writes"));
         let stop = ["stop", "r0", "--fail-held-writes", "the test: it may go"];
         // Once without a pause between the parts of that step: the disk has to be gone before the writes go on.
-        let points = ha_failover::action::points("fail-held-writes");
+        let points = ha_core::model::action::points("fail-held-writes");
         for point in points.iter().filter(|_| healed) {
             let at = format!("in:fail-held-writes:{point}");
             let killed = cluster.failover(owner, &[&stop[..], &["--die-at", &at]].concat());

@@ -847,6 +847,7 @@ fn inner_helper_process_force_detaches_the_disk() {
     cluster
         .node("r0")
         .unwrap()
+        .operation()
         .detach_by_force(DEADLINE)
         .unwrap();
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use ha_failover::placement::ClientNetwork;
-use ha_failover::probe::{self, NetworkFault, StoreFault};
+use ha_node::node::probe::{self, NetworkFault, StoreFault};
 use testkit::{Cluster, DEADLINE, PLACEMENT, PLACEMENT_FILE, assert_names};
 use uml_lab::Disk;
 
@@ -89,7 +89,13 @@ fn inner_foreign_mount_is_not_taken_for_the_store() {
 #[test]
 #[ignore = "runs inside a node"]
 fn inner_force_detach_of_the_last_good_disk_is_refused() {
-    assert_names(local_node().detach_by_force(DEADLINE).unwrap_err(), &["r0"]);
+    assert_names(
+        local_node()
+            .operation()
+            .detach_by_force(DEADLINE)
+            .unwrap_err(),
+        &["r0"],
+    );
     assert!(local_node().drbd().unwrap().unwrap().attached());
 }
 

@@ -18,7 +18,8 @@ fn slow_unmount_is_retried_on_a_node_and_then_fails_with_the_holder() {
 #[test]
 #[ignore = "runs inside a node"]
 fn inner_slow_unmount_is_tried_three_times_and_then_names_the_holder() {
-    use ha_failover::{Node, Placement, World};
+    use ha_core::exec::world::World;
+    use ha_failover::{Node, Placement};
     use std::sync::{Arc, Mutex};
     use std::time::Duration;
 
@@ -36,16 +37,21 @@ fn inner_slow_unmount_is_tried_three_times_and_then_names_the_holder() {
         let holder = Arc::new(Mutex::new((0, std::fs::File::open(&store).ok())));
         let seen = Arc::clone(&holder);
         let mut node = Node::new(&placement, "r0", "node1", "/helper".as_ref()).unwrap();
-        node.at_points(Arc::new(move |_, _| {
-            let (tries, open) = &mut *seen.lock().unwrap();
-            *tries += 1;
-            if *tries == 1 {
-                std::thread::sleep(Duration::from_secs(3));
-            }
-            open.take_if(|_| *tries == goes_after);
-        }));
-        let _lock = node.lock("test").unwrap();
-        let done = node.perform(&action, &[], Duration::from_secs(60));
+        node.set_caller(ha_node::node::Caller {
+            at_point: Some(Arc::new(move |_, _| {
+                let (tries, open) = &mut *seen.lock().unwrap();
+                *tries += 1;
+                if *tries == 1 {
+                    std::thread::sleep(Duration::from_secs(3));
+                }
+                open.take_if(|_| *tries == goes_after);
+            })),
+            ..Default::default()
+        });
+        let _lock = node.records().lock("test").unwrap();
+        let done = node
+            .operation()
+            .perform(&action, &[], Duration::from_secs(60));
         (done, holder.lock().unwrap().0)
     };
     let (done, tries) = unmount(2);

@@ -37,6 +37,7 @@
 //! which process to stop, and how long to wait.
 
 pub mod arp;
+mod data_user;
 mod error;
 pub mod files;
 #[cfg(feature = "unstable-fuzz")]
@@ -64,6 +65,7 @@ mod text;
 pub mod transport;
 pub mod watchdog;
 
+pub use data_user::DataUser;
 pub use error::{Error, ErrorKind, Result};
 pub use moved::with_path_moved;
 pub use outcome::Outcome;

@@ -2,7 +2,8 @@
 #![no_main]
 
 use ha_failover::journal::{Journal, history, open_operation};
-use ha_failover::ledger::{OWNER_FILE, OwnerRecord, STORE_DIR, StateDir};
+use ha_node::state::ledger::{OWNER_FILE, StateDir};
+use ha_core::model::records::ledger::{OwnerRecord, STORE_DIR};
 use libfuzzer_sys::fuzz_target;
 use std::path::Path;
 use std::sync::OnceLock;
@@ -51,7 +52,7 @@ fuzz_target!(|data: &[u8]| {
         }
         _ => {
             std::fs::write(dir.join(STORE_DIR).join(OWNER_FILE), bytes).unwrap();
-            match OwnerRecord::read(dir) {
+            match ha_node::state::owner::read(dir) {
                 Ok(record) => {
                     let copy = serde_json::to_vec(&record).unwrap();
                     assert_eq!(serde_json::from_slice(&copy).ok(), Some(record));

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use ha_failover::{Request, Result, human};
+use ha_core::human;
+use ha_failover::{Request, Result};
 
 use crate::base::error::usage;
 use crate::base::parallel::side_by_side;

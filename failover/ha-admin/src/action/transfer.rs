@@ -3,7 +3,8 @@
 use std::sync::mpsc::sync_channel;
 
 use ha_container::migration::Scope;
-use ha_failover::{Result, human};
+use ha_core::human;
+use ha_failover::Result;
 
 use crate::model::backup_program::{Move, MoveState, MoveStep};
 use crate::progress::reporter::Reporter;

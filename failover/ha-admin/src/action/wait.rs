@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use ha_core::human;
 use ha_failover::agent::{AgentState, ResourceStatus};
 use ha_failover::facts::Disk;
 use ha_failover::operate::EventBody;
-use ha_failover::{Request, Result, human};
+use ha_failover::{Request, Result};
 
 use crate::base::error::failed;
 use crate::progress::reporter::Reporter;

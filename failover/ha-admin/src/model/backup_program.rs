@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use bounded_read::Limit;
 use ha_container::migration::{Obstacle, Progress, Scope};
+use ha_core::secret::Withheld;
 use ha_failover::placement::Fence;
-use ha_failover::secret::Withheld;
 use ha_failover::setup::SetupFile;
 use ha_failover::{Cluster, Finding, Resource, Result};
 use serde::{Deserialize, Serialize};

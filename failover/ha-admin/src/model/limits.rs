@@ -3,7 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use ha_failover::{Error, Result, human};
+use ha_core::human;
+use ha_failover::{Error, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::base::error::usage;

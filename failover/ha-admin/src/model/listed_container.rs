@@ -1,8 +1,8 @@
 //! What an active node reports about one container.
 
-use ha_failover::backups::BackupState;
+use ha_core::model::records::backups::BackupState;
 use ha_failover::facts::ContainerState;
-use ha_failover::node::ContainerUsage;
+use ha_node::node::ContainerUsage;
 use serde::{Deserialize, Serialize};
 
 /// One container of the placement.

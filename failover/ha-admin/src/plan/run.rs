@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use ha_core::human;
 use ha_failover::operate::{
     EndOutcome, EndRecord, EventBody, FailedStep, StepOutcome, StepRecord, StepResult,
 };
-use ha_failover::{ExitStatus, Result, human};
+use ha_failover::{ExitStatus, Result};
 
 use super::{Entry, Plan, Task, Work};
 use crate::base::error::failed;
@@ -26,7 +27,7 @@ impl Reporter<'_> {
         self.node = Some(node.clone());
         (record.step, record.text) = (step, text);
         let begun = self.elapsed_ms();
-        (record.at, record.at_ms) = (ha_failover::node::wall_clock(), begun);
+        (record.at, record.at_ms) = (ha_core::clock::wall_clock(), begun);
         self.emit(EventBody::Begin(record.clone()), format!("{title} ..."));
 
         let result = match (task.work, hosts) {
@@ -34,7 +35,7 @@ impl Reporter<'_> {
             (Work::Action(action), Some(hosts)) => action.perform(hosts, &node, self),
             (Work::Action(_), None) => Err(failed("the plan has no sessions")),
         };
-        (record.at, record.at_ms) = (ha_failover::node::wall_clock(), self.elapsed_ms());
+        (record.at, record.at_ms) = (ha_core::clock::wall_clock(), self.elapsed_ms());
         let ms = record.at_ms - begun;
         let outcome = if result.is_ok() {
             StepOutcome::Done

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use ha_failover::{Attestation, Code, Finding, human};
+use ha_core::human;
+use ha_failover::{Attestation, Code, Finding};
 
 use crate::action::Action;
 use crate::plan::Plan;

@@ -204,7 +204,7 @@ pub(crate) fn survivor<'s>(
             name,
             format!(
                 "{} differ between the replicas, and the version of {node} is kept",
-                ha_failover::human::kib(kib)
+                ha_core::human::kib(kib)
             ),
             format!("`failover verify {name} --last` says which one is correct"),
         ));

@@ -81,7 +81,7 @@ impl Checklist {
         }
         let tick = Tick {
             by: by.trim().to_owned(),
-            at: ha_failover::node::wall_clock(),
+            at: ha_core::clock::wall_clock(),
         };
         let call = call::Tick(items.iter().map(|it| (it.clone(), tick.clone())).collect());
         hosts.iter().try_for_each(|host| host.call(call.clone()))

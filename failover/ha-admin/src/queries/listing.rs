@@ -2,9 +2,10 @@
 
 use std::fmt;
 
-use ha_failover::backups::BackupState;
+use ha_core::human;
+use ha_core::model::records::backups::BackupState;
 use ha_failover::facts::ContainerState;
-use ha_failover::{ExitStatus, Placement, Result, human};
+use ha_failover::{ExitStatus, Placement, Result};
 use serde::Serialize;
 
 use crate::model::listed_container::ListedContainer;

@@ -28,7 +28,7 @@ impl<'a> ConsoleLog<'a> {
     pub(crate) fn of(resource: &'a Resource, container: &str) -> Self {
         ConsoleLog {
             resource,
-            files: ha_failover::node::console_logs(resource, container),
+            files: ha_node::node::console_logs(resource, container),
             position: None,
             unfinished_line: Vec::new(),
         }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use confined_fs::Dir;
 use ha_container::{MountEntry, Usage};
-use ha_failover::backups::Recorder;
 use ha_failover::preflight::mounts_outside_store;
 use ha_failover::{Resource, Result, exit};
+use ha_node::state::backups::Recorder;
 use node_ops::program::{self, Ended, Ran};
 use serde::de::DeserializeOwned;
 
@@ -92,7 +92,7 @@ pub(super) fn back_up(local: &Local, resource: &str) -> Result<Vec<String>> {
         }
     }
     let (cluster, mut omitted) = (local.cluster()?, Vec::new());
-    let all = ha_failover::backups::containers(cluster.placement().resource(resource)?);
+    let all = ha_node::state::backups::containers(cluster.placement().resource(resource)?);
     for backup in all.iter().filter(|it| it.settings == resource) {
         omitted.extend(backup.problem(resource, cluster.name()));
         let outside = backup.newest.iter().flat_map(|it| &it.outside);
@@ -174,7 +174,8 @@ pub(super) fn restore(local: &Local, resource: &str, selection: Selection) -> Re
         return Err(failed("a restore needs one container"));
     };
     // No agent may start it before all nodes know it.
-    node.keep_stopped(name)
+    node.operation()
+        .keep_stopped(name)
         .context("cannot write to the store")?;
     let lxcpath = &node.resource().lxcpath;
     let (marker, is_new) = (

@@ -148,7 +148,8 @@ pub(super) fn build(cluster: &Cluster, new: &CreateContainer) -> Result<()> {
     }
     let built = assemble(&staging, node.resource(), new, what).and_then(|()| {
         // No agent may start it before all nodes know it.
-        node.keep_stopped(&new.name)
+        node.operation()
+            .keep_stopped(&new.name)
             .context("cannot write to the store")?;
         nix::unistd::syncfs(&store).context("cannot flush the store")?;
         let moved = store.rename(Path::new(STAGING).join(&new.name), &new.name);

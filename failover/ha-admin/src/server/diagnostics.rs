@@ -6,9 +6,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use bounded_read::Limit;
+use ha_core::secret::{Redactor, Secret, Withheld};
 use ha_failover::journal::Journal;
 use ha_failover::placement::{Fence, Local, Ready};
-use ha_failover::secret::{Redactor, Secret, Withheld};
 use ha_failover::setup::SetupFile;
 use ha_failover::{Cluster, Resource, Result};
 use node_ops::program::{self, Ended};

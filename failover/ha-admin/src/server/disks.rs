@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use drbd_conf::MetaDisk;
 use drbd_md::{Signature, Target, Uuid};
 use drbd_nl::{Minor, Operation};
+use ha_core::human;
 use ha_failover::facts::{Disk, Role};
-use ha_failover::ledger::StateDir;
-use ha_failover::{Node, Placement, Result, human};
+use ha_failover::{Node, Placement, Result};
+use ha_node::state::ledger::StateDir;
 use node_ops::partitions::{self, Label, Zeroing};
 
 use super::local::{Local, when_unlocked};
@@ -228,7 +229,7 @@ pub(super) fn format(
     let _lock = match volume {
         Some(volume) => {
             let mut node = local.cluster()?.node(resource)?;
-            let lock = when_unlocked(|| node.lock(&format!("replace-disk {resource}")))?;
+            let lock = when_unlocked(|| node.records().lock(&format!("replace-disk {resource}")))?;
             detach(&mut node, volume)?;
             Some(lock)
         }
@@ -319,7 +320,7 @@ fn detach(node: &mut Node, volume: u16) -> Result<()> {
         .get(&volume)
         .filter(|v| v.disk != Disk::Diskless)
     else {
-        return node.give_up_replica(volume);
+        return node.operation().give_up_replica(volume);
     };
     if crate::model::replica::may_be_last_replica(&drbd, volume) {
         return Err(failed(format!(
@@ -329,7 +330,7 @@ fn detach(node: &mut Node, volume: u16) -> Result<()> {
             "restore the connection, or run `failover down {name}` on that node"
         )));
     }
-    node.give_up_replica(volume)?;
+    node.operation().give_up_replica(volume)?;
     let operation = Operation::Detach {
         minor: Minor(attached.minor),
     };

@@ -5,8 +5,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use ha_failover::managers::{Store, conflicts};
-use ha_failover::{Code, Facts, Finding, LastDrill, Resource, Result, Severity, readiness, status};
+use ha_core::model::readiness;
+use ha_failover::{Code, Facts, Finding, LastDrill, Resource, Result, Severity, status};
+use ha_node::node::managers::{Store, conflicts};
 use node_ops::program::{self, Ended};
 
 use super::local::Local;

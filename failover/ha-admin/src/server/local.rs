@@ -86,7 +86,7 @@ impl Local {
         if !drbd_conf::same_host(cluster.name(), &self.name) {
             cluster = cluster.with_node_name(&self.name);
         }
-        ha_failover::node::allow_files(cluster.placement());
+        ha_node::node::allow_files(cluster.placement());
         Ok(cluster
             .with_helper(&self.program.with_file_name("drbd-helper"))
             .with_reason(self.reason.clone()))

@@ -34,7 +34,7 @@ pub(super) fn perform(local: &mut Local, what: Box<Move>, step: MoveStep) -> Res
     let _lock = match step {
         MoveStep::Retire => {
             // No operation may start the container between the last check and its retirement.
-            let lock = when_unlocked(|| node.lock(&format!("move-container {name}")))?;
+            let lock = when_unlocked(|| node.records().lock(&format!("move-container {name}")))?;
             let started =
                 format!("container {name} was started during its move, and stays in its store");
             watch.run(move || {
@@ -47,7 +47,7 @@ pub(super) fn perform(local: &mut Local, what: Box<Move>, step: MoveStep) -> Res
         MoveStep::Place => watch.run(move || {
             // No agent may start it before all nodes know it.
             if !node.resource().lxcpath.join(&name).exists() {
-                let marked = node.keep_stopped(&name);
+                let marked = node.operation().keep_stopped(&name);
                 marked.context("cannot write to the store")?;
             }
             Ok(None)

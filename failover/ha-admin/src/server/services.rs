@@ -158,13 +158,13 @@ pub(super) fn reconnect(local: &Local, resource: &str) -> Result<()> {
         return Ok(());
     };
     let node = local.cluster()?.node(resource)?;
-    let _lock = when_unlocked(|| node.lock(&format!("apply {resource}")))?;
+    let _lock = when_unlocked(|| node.records().lock(&format!("apply {resource}")))?;
     if drbd.primary_peer().is_some() {
         // A standby that leaves quorum may have no record that it is current, and no resync will
         // make one. If this fails, `status` reports the lack.
         let _ = local.facts(resource, None).map(|facts| node.note(&facts));
     }
-    node.reconnect().map(drop).map_err(|failure| {
+    node.operation().reconnect().map(drop).map_err(|failure| {
         failure
             .remedy
             .into_iter()

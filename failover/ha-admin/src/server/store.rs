@@ -28,7 +28,7 @@ pub(super) fn contents(local: &Local, resource: &str) -> Result<Vec<String>> {
         .into_iter()
         .flatten()
         .filter(|path| !own.contains(path) && !store.lxcpath.starts_with(path));
-    let snapshots = ha_failover::node::snapshot_names(store)
+    let snapshots = ha_node::node::snapshot_names(store)
         .into_iter()
         .map(|it| format!("the snapshot {it}"));
     let all = files

@@ -4,8 +4,9 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::process::Command;
 use std::time::Duration;
 
+use ha_failover::Result;
 use ha_failover::placement::Fence;
-use ha_failover::{Result, fence};
+use ha_node::fence;
 
 use super::local::Local;
 use super::named;

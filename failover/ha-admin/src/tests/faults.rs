@@ -1,6 +1,6 @@
 //! Plans and runs whole operations on a fake cluster, with a fault at each call that changes something.
 
-use ha_failover::secret::Secret;
+use ha_core::secret::Secret;
 use ha_failover::{Attestation, ExitStatus};
 
 use super::fake_cluster::{FakeCluster, Fault, NodeState};

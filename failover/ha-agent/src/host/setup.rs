@@ -7,9 +7,9 @@ use std::time::{Duration, SystemTime};
 use ha_arbiter::etcd::Known;
 use ha_arbiter::quorum::Counted;
 use ha_arbiter::{Config, Members, Node};
+use ha_core::model::records::ledger::Ledger;
 use ha_failover::Resource;
 use ha_failover::agent::FenceAuthority;
-use ha_failover::ledger::Ledger;
 use serde::{Deserialize, Serialize};
 
 /// The name of a store.

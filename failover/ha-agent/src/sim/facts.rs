@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ha_arbiter::quorum::Counted;
+use ha_core::model::records::ledger::Ledger;
 use ha_failover::disarmed::{Disarmed, Mode};
 use ha_failover::facts::{
     Conf, ConfPeer, ConfProblem, ConfVolume, ContainerFacts, ContainerState, Disk, Drbd, Link,
     PeerFacts, PeerVolume, Protocol, QuorumFacts, Replication, Role, StoreMount, VolumeFacts,
 };
-use ha_failover::ledger::Ledger;
 use ha_failover::{Facts, Placement, Resource, journal};
 use serde_json::{from_value, json};
 

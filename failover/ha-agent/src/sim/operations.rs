@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use ha_core::done::Done;
+use ha_core::exec::{Control, Executor, Progress};
 use ha_failover::journal::{self, Entry, Record};
 use ha_failover::{
-    Action, Armed, Control, Done, Error, ErrorKind, Executor, Facts, Failure, FenceEvidence,
-    Outcome, Progress, Request, Step,
+    Action, Armed, Error, ErrorKind, Facts, Failure, FenceEvidence, Outcome, Request, Step,
 };
 
 use super::actions::Attempt;
@@ -254,7 +255,7 @@ impl World {
     }
 }
 
-impl ha_failover::World for Port<'_> {
+impl ha_core::exec::world::World for Port<'_> {
     fn facts(&mut self) -> ha_failover::Result<Facts> {
         Ok(self.world.facts(self.at))
     }

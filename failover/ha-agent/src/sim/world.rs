@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use ha_arbiter::etcd::{Call, InMemory, Known};
+use ha_core::model::records::ledger::Ledger;
 use ha_failover::Resource;
 use ha_failover::facts::{self, Disk};
 use ha_failover::journal;
-use ha_failover::ledger::Ledger;
 
 use super::generations::Handshake;
 use super::limits::Limit;

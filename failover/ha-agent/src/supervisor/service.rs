@@ -19,12 +19,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_core::model::recovery::Policy;
 use ha_failover::Resource;
 use ha_failover::agent::{AgentState, ResourceStatus};
 use ha_failover::disarmed::Disarmed;
 use ha_failover::facts::Drbd;
 use ha_failover::placement::{Automatic, ClientNetwork, Watchdog};
-use ha_failover::recovery::Policy;
 use tracing::{info, warn};
 
 use super::node::{Context, RETRY_DELAY};

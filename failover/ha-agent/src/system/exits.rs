@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ha_failover::Resource;
-use ha_failover::probe::Interface;
+use ha_node::node::probe::Interface;
 use lxc_rs::{Container, LxcPath};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use tracing::{debug, warn};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ha_failover::ledger::STORE_DIR;
+use ha_core::model::records::ledger::STORE_DIR;
 use node_ops::files;
 
 use super::state_files::{read_json, remove};

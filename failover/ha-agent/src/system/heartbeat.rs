@@ -14,8 +14,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use ha_core::secret::Secret;
 use ha_failover::Resource;
-use ha_failover::secret::Secret;
 
 use self::session::{Beat, Session};
 use crate::error::{Error, Result};

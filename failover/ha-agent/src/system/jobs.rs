@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use ha_failover::operate::{self, Guard};
 use ha_failover::placement::ContainerSpec;
-use ha_failover::probe::{self, StoreFault};
 use ha_failover::{
-    EventKind, FenceEvidence, Node, Power, Resource, Trouble, agent, disarmed, fence, preflight,
+    EventKind, FenceEvidence, Node, Power, Resource, Trouble, agent, disarmed, preflight,
 };
+use ha_node::fence;
+use ha_node::node::probe::{self, StoreFault};
+use ha_node::state::lock;
 
 use super::catalog::{Catalog, Entry};
 use super::exits::Exits;
@@ -106,9 +108,11 @@ impl Runner {
             StoreJob::WriteFailedNodes(list) => {
                 failed_nodes::write(&resource.mount, &list).map_err(failed)?
             }
-            StoreJob::ResumeIo => step(&|node| node.resume_alone(DRBD_TIMEOUT).map(drop))?,
-            StoreJob::Evict => step(&|node| node.evict(DRBD_TIMEOUT).map(drop))?,
-            StoreJob::Deactivate => step(&|node| node.deactivate().map(drop))?,
+            StoreJob::ResumeIo => {
+                step(&|node| node.operation().resume_alone(DRBD_TIMEOUT).map(drop))?
+            }
+            StoreJob::Evict => step(&|node| node.operation().evict(DRBD_TIMEOUT).map(drop))?,
+            StoreJob::Deactivate => step(&|node| node.operation().deactivate().map(drop))?,
             StoreJob::InterruptCommand { only_hung } => {
                 entry.with_node(|node| interrupt_command(node, only_hung))?
             }
@@ -123,7 +127,9 @@ impl Runner {
                 return Ok(Output::Obstacle(mount.map(|finding| finding.to_string())));
             }
             StoreJob::ReadFenceSetup => return fence_setup(entry),
-            StoreJob::Detach => step(&|node| node.detach_by_force(DRBD_TIMEOUT).map(drop))?,
+            StoreJob::Detach => {
+                step(&|node| node.operation().detach_by_force(DRBD_TIMEOUT).map(drop))?
+            }
             StoreJob::Disconnect(peer) => {
                 step(&|node| agent::reset_connection(node, &peer, DRBD_TIMEOUT))?
             }
@@ -230,9 +236,12 @@ fn power(entry: &Entry, node: &str, action: PowerAction) -> JobResult {
 }
 
 fn interrupt_command(node: &Node, only_hung: bool) {
-    let working = node.working().filter(|working| !is_own(&working.pid));
+    let working = node
+        .records()
+        .working()
+        .filter(|working| !is_own(&working.pid));
     if let Some(working) =
-        working.filter(|working| (!only_hung || working.is_hung()) && working.interrupt())
+        working.filter(|working| (!only_hung || lock::is_hung(working)) && lock::interrupt(working))
     {
         let (resource, command) = (&node.resource().name, working.command);
         tracing::warn!(%resource, "asked `failover {command}` (process {}) to end: it blocks the recovery", working.pid);
@@ -240,7 +249,7 @@ fn interrupt_command(node: &Node, only_hung: bool) {
 }
 
 fn fence_setup(entry: &Entry) -> JobResult {
-    let ledger = entry.with_node(|node| node.ledger())??;
+    let ledger = entry.with_node(|node| node.records().ledger())??;
     // drbdadm reads drbd.conf at each call.
     let calls_helper = agent::foreign_helper(&entry.cluster).is_some()
         && entry.cluster.node(&entry.resource.name)?.calls_helper();

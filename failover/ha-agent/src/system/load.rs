@@ -158,7 +158,7 @@ fn least_facts(cluster: &Cluster, node: &Node, error: &ha_failover::Error) -> Fa
     facts.boot_id = node_ops::host::boot_id().unwrap_or_default();
     facts.conf.problem = Some(ConfProblem::Unusable(error.chain()));
     facts.drbd = node.drbd().ok().flatten();
-    facts.ledger = node.ledger().unwrap_or_default();
+    facts.ledger = node.records().ledger().unwrap_or_default();
     facts.mount.store = node
         .store_mounted()
         .unwrap_or(true)

@@ -49,7 +49,7 @@ pub(super) fn run(
         format!("{}: {why}", agent::ROUTINE)
     });
     if let Operation::Restart(container) = operation
-        && let Some(process) = ha_failover::probe::oom_victim(container, OOM_MEMORY)
+        && let Some(process) = ha_node::node::probe::oom_victim(container, OOM_MEMORY)
     {
         tracing::warn!(resource = %name, "container {container} ran out of memory, and the kernel killed {process}");
         reason = format!("{reason}; it ran out of memory, and the kernel killed {process}");
@@ -64,7 +64,7 @@ pub(super) fn run(
         (_, Some(request)) => operate::run(&cluster, name, &request, &mut observer)?,
         (Operation::Switch(to), _) => {
             // Its outcome would not tell this node's lock from a fault of the target.
-            match entry.with_node(|node| node.lock("switch").map(drop))? {
+            match entry.with_node(|node| node.records().lock("switch").map(drop))? {
                 Err(e) if e.kind() == ErrorKind::Locked => return Err(e.into()),
                 _ => operate::switch(&cluster, name, Some(to), &mut observer)?,
             }
@@ -90,9 +90,9 @@ pub(super) fn run(
 
 /// Also waits for the abandoned step to release the lock, which the next attempt needs.
 fn abort_starts(entry: &Entry) -> ha_failover::Result<()> {
-    ha_failover::silence::abort_starts(&entry.resource);
+    ha_node::node::silence::abort_starts(&entry.resource);
     let until = now() + ABORT_TIMEOUT;
-    while now() < until && entry.with_node(|node| node.working().is_some())? {
+    while now() < until && entry.with_node(|node| node.records().working().is_some())? {
         std::thread::sleep(ABORT_TIMEOUT / 50);
     }
     Ok(())

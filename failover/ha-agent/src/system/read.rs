@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use ha_failover::disarmed::Disarmed;
 use ha_failover::{Maintenance, Node, agent};
+use ha_node::state::lock;
 
 use super::catalog::Catalog;
 use super::events::Events;
@@ -101,7 +102,8 @@ fn read_drbd(catalog: &Catalog, reading: &mut Reading) -> ha_failover::Result<()
             reading.stores.insert(
                 name.clone(),
                 StoreReading {
-                    resync_unconfirmed: entry.with_node(|node| node.awaits_end_of_resync(&drbd))?,
+                    resync_unconfirmed: entry
+                        .with_node(|node| node.records().awaits_end_of_resync(&drbd))?,
                     drbd: Arc::new(drbd),
                     counts: EventCounts::default(),
                     local: None,
@@ -146,8 +148,9 @@ fn local_state(node: &Node) -> Option<LocalState> {
 /// The command of another process that holds the store's lock, unless it hangs.
 pub(super) fn foreign_command(node: &Node) -> Option<String> {
     let working = node
+        .records()
         .working()
-        .filter(|working| !is_own(&working.pid) && !working.is_hung());
+        .filter(|working| !is_own(&working.pid) && !lock::is_hung(working));
     working.map(|working| working.command)
 }
 

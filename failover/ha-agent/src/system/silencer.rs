@@ -6,7 +6,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use ha_failover::Resource;
-use ha_failover::silence::{isolate, reconnect, silence};
+use ha_node::node::silence::{isolate, reconnect, silence};
 use tracing::{info, warn};
 
 use crate::error::Result;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{BrokenRule, is_rule_broken};
-use crate::agent::{Action, Agent, Config, Drbd, PendingRequest, Silence, Ticket};
+use crate::agent::{Action, Agent, Config, Drbd, Silence, Ticket};
 use crate::engine::{Answer, Request};
 use crate::helper::{Helper, Step};
 use crate::memory::Memory;

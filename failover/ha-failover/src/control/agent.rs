@@ -27,11 +27,11 @@ mod refusal;
 mod reload;
 mod resource_status;
 
-pub use crate::model::automatic::{check_settings, is_helper_call};
-pub use crate::state::arbiter::{by_hand, noted};
 pub use client::{Client, ClientError, SOCKET, ask, shown, status};
 pub use commands::{arm, disarm, resume};
 pub use fence_peer::{FenceAuthority, FenceDecision, FencePeerHandler, foreign_helper};
+pub use ha_core::model::automatic::{check_settings, is_helper_call};
+pub use ha_node::state::arbiter::{by_hand, noted};
 pub use health::{Health, blocked_heartbeat};
 pub use promote::promote;
 pub use protocol::{AgentRequest, AgentResponse};
@@ -45,5 +45,4 @@ pub use reload::{reread_placement, stale_placement};
 pub use resource_status::{AgentState, FailoverTimes, Obstacle, ResourceStatus, SwitchoverReply};
 
 /// The reason in the operation journal for what the agent does while no node has failed.
-#[doc(hidden)]
 pub const ROUTINE: &str = "failover-agent";

@@ -1,25 +1,25 @@
 //! The boundary between operations and the machine that they act on, real or simulated.
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::agent::ResourceStatus;
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::base::finding::Finding;
-use crate::exec::world::World;
-use crate::model::facts::{Drbd, Facts};
-use crate::model::request::{Armed, Request};
-use crate::node::Node;
-use crate::node::cib::Control;
-use crate::placement::Resource;
-use crate::state::ledger::Ledger;
+use ha_core::error::Result;
+use ha_core::exec::world::World;
+use ha_core::model::facts::{Drbd, Facts, OpenOperation};
+use ha_core::model::records::ledger::Ledger;
+use ha_core::model::request::{Armed, Request};
+use ha_core::placement::Resource;
+use ha_node::node::Node;
+use ha_node::node::cib::Control;
 
 /// Holds the lock of a resource until it is dropped.
 pub(crate) type LockGuard = Box<dyn Send + Sync>;
 
 /// One resource on one node, as operations use it. The methods mirror those of [`Node`].
-pub(crate) trait Backend: World + Send {
+pub(crate) trait Backend: Send {
+    fn facts(&mut self) -> Result<Facts>;
+    /// The world in which one plan runs. `open` is the interrupted operation that its facts show.
+    fn operation(&self, open: Option<&OpenOperation>) -> Box<dyn World + '_>;
     fn resource(&self) -> &Resource;
     fn lock(&self, command: &str) -> Result<LockGuard>;
     fn ledger(&self) -> Result<Ledger>;
@@ -49,27 +49,30 @@ pub(crate) trait Backend: World + Send {
     /// Leaves out of the facts what is slow to read and not needed to plan `request`.
     fn gather_for(&mut self, request: &Request) {
         if let Some(node) = self.host() {
-            node.ask_holders(request.asks_holders());
-            node.takes = crate::node::users::Data::taken_by(request);
-            node.moves_service = matches!(
-                request,
-                Request::Takeover(_) | Request::Release { .. } | Request::Handover { .. }
-            );
+            node.gather_for(request);
         }
     }
 }
 
 impl Backend for Node {
+    fn facts(&mut self) -> Result<Facts> {
+        Node::facts(self)
+    }
+
+    fn operation(&self, open: Option<&OpenOperation>) -> Box<dyn World + '_> {
+        Box::new(self.operation_after(open))
+    }
+
     fn resource(&self) -> &Resource {
         Node::resource(self)
     }
 
     fn lock(&self, command: &str) -> Result<LockGuard> {
-        Ok(Box::new(self.lock_after_the_agent(command)?))
+        Ok(Box::new(self.records().lock_after_the_agent(command)?))
     }
 
     fn ledger(&self) -> Result<Ledger> {
-        Node::ledger(self)
+        self.records().ledger()
     }
 
     fn note(&self, facts: &Facts) -> Result<()> {
@@ -101,10 +104,6 @@ impl Backend for Node {
     }
 }
 
-pub(crate) fn boxed(node: Node) -> Box<dyn Backend> {
-    Box::new(node)
-}
-
 /// Gathers the facts of several resources. On a real node, shared facts are read only once.
 pub(crate) fn facts_of(backends: &mut Vec<Box<dyn Backend>>) -> Vec<Result<Facts>> {
     if backends.iter_mut().any(|backend| backend.host().is_none()) {
@@ -112,36 +111,8 @@ pub(crate) fn facts_of(backends: &mut Vec<Box<dyn Backend>>) -> Vec<Result<Facts
     }
     let mut nodes: Vec<Node> = backends.drain(..).filter_map(Backend::into_host).collect();
     let facts = Node::facts_of(&mut nodes);
-    backends.extend(nodes.into_iter().map(boxed));
+    backends.extend(nodes.into_iter().map(|node| Box::new(node) as _));
     facts
-}
-
-/// What a simulated node shows apart from its replicas.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Conditions {
-    pub(crate) controllers: Controllers,
-    /// What its preflight checks find.
-    pub(crate) preflight: Vec<Finding>,
-}
-
-/// Replaces the machines of a cluster.
-pub(crate) trait Simulation: Send + Sync {
-    fn backend(
-        &self,
-        node: &str,
-        resource: &Resource,
-        cancelled: &Arc<AtomicBool>,
-    ) -> Result<Box<dyn Backend>>;
-    fn conditions(&self, node: &str) -> Conditions;
-    fn set_maintenance(&self, node: &str, reason: Option<&str>);
-}
-
-pub(crate) fn not_simulated(what: &str) -> Error {
-    Error::new(
-        ErrorKind::Usage,
-        format!("{what} is not available on a simulated cluster"),
-    )
-    .remedy("test it on real nodes")
 }
 
 /// What a node shows of the programs that may control one of its resources.

@@ -7,18 +7,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use super::backend::{self, Backend, Simulation};
+use super::backend::{self, Backend};
+use super::machine::Machine;
 use super::peer::session::Session;
 use super::peer::ssh::{COMMAND, Ssh, guest_of};
 use super::peer::transport::Peer;
-use crate::base::child::Guard;
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::model::evidence::Fencer;
-use crate::model::facts::Facts;
-use crate::node::{Node, PointHook, SnapshotCache};
-use crate::placement::{ContainerSpec, Placement, Resource, is_plain_name};
-use crate::state::ledger::StateDir;
-use crate::state::maintenance::Maintenance;
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::model::evidence::Fencer;
+use ha_core::model::facts::Facts;
+use ha_core::placement::{ContainerSpec, Placement, Resource, is_plain_name};
+use ha_node::child::Guard;
+use ha_node::node::Caller;
+use ha_node::node::{Node, PointHook, SnapshotCache};
+use ha_node::state::ledger::StateDir;
 
 /// The program for DRBD's handlers, where the packages install it.
 pub const HELPER: &str = "/usr/lib/ha-failover/drbd-helper";
@@ -41,7 +42,7 @@ pub struct Cluster {
     transport: Option<Arc<Transport>>,
     /// The program that ssh runs on the peers, if it is not `failover`.
     pub(crate) peer_program: Option<String>,
-    pub(crate) simulation: Option<Arc<dyn Simulation>>,
+    pub(crate) machine: Arc<dyn Machine>,
 }
 
 /// Returns the [`Peer`] for a node name.
@@ -117,7 +118,6 @@ impl Cluster {
     /// # Errors
     ///
     /// As [`Cluster::load`], if the resource has never run here.
-    #[doc(hidden)]
     pub fn load_to_stop_resource(path: impl AsRef<Path>, resource: &str) -> Result<Self> {
         let path = path.as_ref();
         Self::on_this_host(Placement::load_or_last_of(path, resource)?, path)
@@ -169,7 +169,7 @@ impl Cluster {
             rehearser: None,
             transport: None,
             peer_program: None,
-            simulation: None,
+            machine: Arc::new(crate::host::Host),
         }
     }
 
@@ -215,13 +215,12 @@ impl Cluster {
     /// Sets the reason that is written to the operation journal and the store's owner record.
     #[must_use]
     pub fn with_reason(mut self, reason: Option<String>) -> Self {
-        self.reason = reason.as_deref().map(crate::base::one_line::one_line);
+        self.reason = reason.as_deref().map(ha_core::one_line::one_line);
         self
     }
 
     /// Marks operations as the agent's own, which exempts them from the
     /// [`Code::AgentDecides`](crate::Code::AgentDecides) check.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_agent(mut self) -> Self {
         self.for_agent = true;
@@ -236,7 +235,6 @@ impl Cluster {
     ///
     /// [`ErrorKind::UnknownResource`]; [`ErrorKind::Usage`] if the name is invalid or already in
     /// the placement.
-    #[doc(hidden)]
     pub fn hosting(mut self, resource: &str, guest: &str) -> Result<Self> {
         let placed = &self.placement.resource(resource)?.containers;
         if placed.iter().any(|c| c.name == guest) || !is_plain_name(guest) {
@@ -345,7 +343,6 @@ impl Cluster {
     /// Has status queries call `start` when a rehearsal is due. It must not wait, but have
     /// [`rehearse`](crate::preflight::rehearse) run in the background. Without it, only
     /// [`setup::check`](crate::setup::check) rehearses.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_rehearsals(mut self, start: impl Fn() + Send + Sync + 'static) -> Self {
         self.rehearser = Some(Arc::new(start));
@@ -354,7 +351,6 @@ impl Cluster {
 
     /// Finds this node by its replication address or its records if the host's name is no longer in the placement, so
     /// that what it runs can be stopped.
-    #[doc(hidden)]
     #[must_use]
     pub fn after_renaming(self) -> Self {
         let resources = &self.placement.resources;
@@ -395,7 +391,6 @@ impl Cluster {
     }
 
     /// Calls `hook` at each point inside an action, to test crashes.
-    #[doc(hidden)]
     #[must_use]
     pub fn at_points(mut self, hook: PointHook) -> Self {
         self.at_points = Some(hook);
@@ -420,16 +415,9 @@ impl Cluster {
         &self.name
     }
 
-    pub(crate) fn is_simulated(&self) -> bool {
-        self.simulation.is_some()
-    }
-
     /// Fails on a simulated cluster, which must not touch the host.
     pub(crate) fn require_host(&self, what: &str) -> Result<()> {
-        if self.is_simulated() {
-            return Err(backend::not_simulated(what));
-        }
-        Ok(())
+        self.machine.require_host(what)
     }
 
     pub(crate) fn backend(&self, resource: &str) -> Result<Box<dyn Backend>> {
@@ -437,21 +425,7 @@ impl Cluster {
     }
 
     pub(crate) fn backends(&self, resources: &[&str]) -> Result<Vec<Box<dyn Backend>>> {
-        let Some(simulation) = &self.simulation else {
-            return Ok(self
-                .nodes(resources)?
-                .into_iter()
-                .map(backend::boxed)
-                .collect());
-        };
-        let open = |name: &&str| {
-            simulation.backend(
-                &self.name,
-                self.placement.resource(name)?,
-                self.interrupted(),
-            )
-        };
-        resources.iter().map(open).collect()
+        self.machine.backends(self, resources)
     }
 
     /// Gathers facts for display. `holders` includes the processes that use each store.
@@ -466,11 +440,7 @@ impl Cluster {
 
     /// Starts maintenance of this node, or ends it if there is no reason.
     pub(crate) fn set_maintenance(&self, reason: Option<&str>) -> Result<()> {
-        let Some(simulation) = &self.simulation else {
-            return Maintenance::set(&self.placement.local.state_dir, reason);
-        };
-        simulation.set_maintenance(&self.name, reason);
-        Ok(())
+        self.machine.set_maintenance(self, reason)
     }
 
     /// Whether a transport to `node` is configured.
@@ -540,6 +510,19 @@ impl Cluster {
     /// # Errors
     ///
     /// Those of [`Node::new`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use ha_failover::Cluster;
+    ///
+    /// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
+    /// for entry in cluster.node("r0")?.history()? {
+    ///     println!("{} {}", entry.began, entry.request);
+    /// }
+    /// # Ok::<(), ha_failover::Error>(())
+    /// ```
+    #[doc(alias = "failover history")]
     pub fn node(&self, resource: &str) -> Result<Node> {
         Ok(self.nodes(&[resource])?.remove(0))
     }
@@ -553,12 +536,12 @@ impl Cluster {
         self.require_host("direct access to a node")?;
         let mut nodes = Node::several(&self.placement, resources, &self.name, &self.helper)?;
         for node in &mut nodes {
-            node.looking_by(&self.snapshots);
-            node.interrupted_by(self.guard.interrupted());
-            node.because(self.reason.as_deref());
-            if let Some(hook) = &self.at_points {
-                node.at_points(Arc::clone(hook));
-            }
+            node.share_snapshots(&self.snapshots);
+            node.set_caller(Caller {
+                interrupted: Arc::clone(self.guard.interrupted()),
+                reason: self.reason.clone(),
+                at_point: self.at_points.clone(),
+            });
         }
         Ok(nodes)
     }
@@ -569,7 +552,6 @@ impl Cluster {
     /// # Errors
     ///
     /// As for [`Placement::load`]; [`ErrorKind::Placement`] when the two differ, naming the differences.
-    #[doc(hidden)]
     pub fn same_placement(&self, resource: &str, copy: &Path) -> Result<String> {
         let theirs = Placement::load(copy).map_err(|e| {
             Error::new(e.kind(), e.chain())
@@ -577,7 +559,7 @@ impl Cluster {
         })?;
         let theirs = theirs.resource(resource)?;
         let ours = self.placement.resource(resource)?;
-        let differ = crate::placement::differences(&ours.canonical(), &theirs.canonical());
+        let differ = ha_core::placement::differences(&ours.canonical(), &theirs.canonical());
         if differ.is_empty() {
             return Ok(theirs.digest());
         }

@@ -1,12 +1,12 @@
 //! Cooperation with Pacemaker, for stores that it manages through `failover ocf`.
 
-use crate::base::finding::{Code, Finding, Refusal};
-use crate::node::cib::Control;
-use crate::placement::Resource;
+use ha_core::finding::{Code, Finding, Refusal};
+use ha_core::placement::Resource;
+use ha_node::node::cib::Control;
 
 #[cfg(feature = "unstable-fuzz")]
-pub(crate) use crate::node::cib::parse;
-pub use crate::node::cib::{OUTDATED, instance, is_paused};
+pub(crate) use ha_node::node::cib::parse;
+pub use ha_node::node::cib::{OUTDATED, instance, is_paused};
 
 /// Refuses a request that Pacemaker would undo. `request` is the name of one that starts or stops the service, or `down`.
 pub(crate) fn in_charge(
@@ -24,7 +24,7 @@ pub(crate) fn in_charge(
     );
     let remedy = format!(
         "{}. For temporary manual control: `crm_attribute --name maintenance-mode --update true`",
-        control.command_for(request, &resource.others(node))
+        command_for(control, request, &resource.others(node))
     );
     let finding = Finding::error(Code::PacemakerDecides, &resource.name, evidence, remedy);
     Some(Refusal {
@@ -34,27 +34,25 @@ pub(crate) fn in_charge(
     })
 }
 
-impl Control {
-    /// What does by Pacemaker what a request does manually.
-    fn command_for(&self, request: &str, others: &[&str]) -> String {
-        let id = &self.id;
-        match request {
-            "switch" | "handover" | "release" => format!(
-                "`crm_resource --move --promoted --resource {id} --node NODE` moves it. When it runs there: `crm_resource --clear --resource {id}`"
-            ),
-            "takeover" => format!(
-                "Pacemaker fails over once the failed node is fenced; `crm_mon -1 -f` shows \
-                 why it has not. If you have powered that node off manually: `stonith_admin \
-                 --confirm {}`",
-                others.first().unwrap_or(&"NODE")
-            ),
-            "stop" | "down" => format!(
-                "`crm_resource --resource {id} --meta --set-parameter target-role --parameter-value Stopped` stops it on all nodes"
-            ),
-            "start" => format!(
-                "`crm_mon -1 -r -f` shows why it does not run. To let Pacemaker try again: `crm_resource --cleanup --resource {id}`"
-            ),
-            _ => "Pacemaker has no command for this".to_owned(),
-        }
+/// What does by Pacemaker what a request does manually.
+fn command_for(control: &Control, request: &str, others: &[&str]) -> String {
+    let id = &control.id;
+    match request {
+        "switch" | "handover" | "release" => format!(
+            "`crm_resource --move --promoted --resource {id} --node NODE` moves it. When it runs there: `crm_resource --clear --resource {id}`"
+        ),
+        "takeover" => format!(
+            "Pacemaker fails over once the failed node is fenced; `crm_mon -1 -f` shows \
+             why it has not. If you have powered that node off manually: `stonith_admin \
+             --confirm {}`",
+            others.first().unwrap_or(&"NODE")
+        ),
+        "stop" | "down" => format!(
+            "`crm_resource --resource {id} --meta --set-parameter target-role --parameter-value Stopped` stops it on all nodes"
+        ),
+        "start" => format!(
+            "`crm_mon -1 -r -f` shows why it does not run. To let Pacemaker try again: `crm_resource --cleanup --resource {id}`"
+        ),
+        _ => "Pacemaker has no command for this".to_owned(),
     }
 }

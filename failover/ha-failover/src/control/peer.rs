@@ -16,7 +16,6 @@
 //! and each reply names its resource. If the connection fails, they continue on the server, and the
 //! client reports their outcome as unknown.
 
-#[doc(hidden)]
 pub mod keys;
 pub(crate) mod protocol;
 pub(crate) mod session;

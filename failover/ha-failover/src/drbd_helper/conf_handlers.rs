@@ -8,10 +8,10 @@ use drbd_conf::{Config, NodeView, VolumeView};
 use node_ops::program::{self, Ended};
 
 use super::Helper;
-use crate::base::exit::fence_peer;
 use crate::control::agent::{FenceAuthority, is_helper_call};
 use crate::control::cluster::Cluster;
-use crate::placement::Local;
+use ha_core::exit::fence_peer;
+use ha_core::placement::Local;
 
 /// Holds the answer of `drbd-helper` for a handler that calls it again, so that it does not recurse.
 pub const ANSWER: &str = "FAILOVER_HELPER_ANSWER";
@@ -96,7 +96,10 @@ impl Helper<'_> {
             .node(name)
             .or_else(|_| self.last_good_cluster(Some(name))?.node(name));
         match node {
-            Ok(node) => FenceAuthority::of(node.resource(), &node.ledger().unwrap_or_default()),
+            Ok(node) => FenceAuthority::of(
+                node.resource(),
+                &node.records().ledger().unwrap_or_default(),
+            ),
             Err(_) if cluster.placement().local.state_dir.join(name).exists() => {
                 FenceAuthority::Exclusive
             }

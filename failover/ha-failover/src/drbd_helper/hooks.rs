@@ -10,7 +10,7 @@ use bounded_read::Limit;
 use node_ops::program::{self, Ended};
 use serde::Deserialize;
 
-use crate::secret;
+use ha_core::secret;
 
 /// Set for programs that the helper runs: DRBD waits for its handler, so they must not wait for DRBD.
 pub const INSIDE_HANDLER: &str = "FAILOVER_INSIDE_HANDLER";

@@ -11,10 +11,10 @@ use nix::fcntl::OFlag;
 use node_ops::{shown, shown_lines};
 
 use super::{ANSWER, Call, Helper};
-use crate::base::exit::{self, fence_peer};
 use crate::confirmation;
-pub use crate::node::confirmation::CONFIRM;
-use crate::node::confirmation::{DETACHED, spawn_detached};
+use ha_core::exit::{self, fence_peer};
+pub use ha_node::node::confirmation::CONFIRM;
+use ha_node::node::confirmation::{DETACHED, spawn_detached};
 
 /// The option with which the helper calls itself for [`Helper::scrub_suspected`].
 pub const SCRUB: &str = "--scrub";

@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::peer_checks::facts_of;
 use crate::control::cluster::Cluster;
 use crate::control::peer::protocol::{Header, PeerState, decode};
-use crate::model::facts::{Answers, Role};
-use crate::model::request::{Request, Takeover};
-use crate::placement::Resource;
+use ha_core::model::facts::{Answers, Role};
+use ha_core::model::request::{Request, Takeover};
+use ha_core::placement::Resource;
 
 /// A peer that is slower than this does not delay the failover further.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,16 +3,16 @@
 use std::time::{Duration, Instant};
 
 use super::reporter::{OBSERVE_TIMEOUT, Reporter};
-use crate::base::done::{Failure, FailureKind};
-use crate::base::finding::{Code, Finding, Refusal};
 use crate::control::agent;
 use crate::control::agent::{AgentState, Client, Obstacle, ResourceStatus};
 use crate::control::authority::SWITCH;
 use crate::control::cluster::Cluster;
-use crate::event::{EventBody, EventKind, EventRecord, Report};
-use crate::exec::Outcome;
-use crate::model::request::Request;
-use crate::placement::{EngineKind, Resource};
+use ha_core::done::{Failure, FailureKind};
+use ha_core::event::{EventBody, EventKind, EventRecord, Report};
+use ha_core::exec::Outcome;
+use ha_core::finding::{Code, Finding, Refusal};
+use ha_core::model::request::Request;
+use ha_core::placement::{EngineKind, Resource};
 
 /// How long the operation is followed. The agent continues afterwards.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(600);

@@ -10,15 +10,15 @@ use super::automatic;
 use super::driver;
 use super::parallel::{GroupReport, in_parallel};
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, Sink, sink_to};
-use crate::base::child;
-use crate::base::error::Result;
 use crate::control::backend::Backend;
 use crate::control::cluster::Cluster;
 use crate::control::{authority, backend};
-use crate::event::{Event, EventKind, Observer, Report};
-use crate::model::facts::Facts;
-use crate::model::plan::Plan;
-use crate::model::request::Request;
+use ha_core::error::Result;
+use ha_core::event::{Event, EventKind, Observer, Report};
+use ha_core::model::facts::Facts;
+use ha_core::model::plan::Plan;
+use ha_core::model::request::Request;
+use ha_node::child;
 use slots::Slots;
 use startup::{HANDED_BACK, plan_event, stays_secondary, up_and_start};
 
@@ -123,7 +123,6 @@ impl Cluster {
 /// # Errors
 ///
 /// As for [`boot`], and when the facts of this node cannot be gathered.
-#[doc(hidden)]
 pub fn plan_boot(cluster: &Cluster, only: &[String]) -> Result<Vec<Event>> {
     plan_each(cluster, only, |node, mut facts| {
         let resource = node.resource();
@@ -159,7 +158,6 @@ pub fn plan_boot(cluster: &Cluster, only: &[String]) -> Result<Vec<Event>> {
 /// # Errors
 ///
 /// As [`plan_boot`].
-#[doc(hidden)]
 pub fn plan_shutdown(cluster: &Cluster, only: &[String]) -> Result<Vec<Event>> {
     plan_each(
         &shutdown::with_dropped(cluster),

@@ -6,18 +6,18 @@ use super::driver;
 use super::parallel::in_parallel;
 use super::perform::perform_fenced;
 use super::reporter::{OBSERVE_TIMEOUT, Reporter};
-use crate::base::done::{Failure, FailureKind};
-use crate::base::error::Result;
-use crate::base::finding::{Code, Finding};
 use crate::control::authority;
 use crate::control::cluster::Cluster;
-use crate::event::Report;
-use crate::exec::Outcome;
-use crate::model::evidence::FenceEvidence;
-use crate::model::facts::{Drbd, Role};
-use crate::model::plan::EvidenceNeed;
-use crate::model::request::{Request, Takeover};
-use crate::placement::{Resource, listed};
+use ha_core::done::{Failure, FailureKind};
+use ha_core::error::Result;
+use ha_core::event::Report;
+use ha_core::exec::Outcome;
+use ha_core::finding::{Code, Finding};
+use ha_core::model::evidence::FenceEvidence;
+use ha_core::model::facts::{Drbd, Role};
+use ha_core::model::plan::EvidenceNeed;
+use ha_core::model::request::{Request, Takeover};
+use ha_core::placement::{Resource, listed};
 
 pub(super) struct Bystanders<'a> {
     /// The other stores that are active on this node, and whose writes wait for a lost node, or will once it is fenced.

@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 use super::perform::internal;
 use super::reporter::{Reporter, Sink, lock};
 use super::single::run_with;
-use crate::base::done::{Failure, FailureKind};
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::base::exit;
 use crate::control::cluster::Cluster;
 use crate::control::peer::protocol::{Header, PeerRequest, ReplyKind, read_report};
 use crate::control::peer::session::Session;
-use crate::event::{Event, EventBody, EventKind, Report};
-use crate::exec::Outcome;
-use crate::model::action::{AWAITS_RELEASE, AWAITS_TAKER, RESYNCS};
-use crate::model::request::Request;
-use crate::placement::Resource;
+use ha_core::done::{Failure, FailureKind};
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::event::{Event, EventBody, EventKind, Report};
+use ha_core::exec::Outcome;
+use ha_core::exit;
+use ha_core::model::action::{AWAITS_RELEASE, AWAITS_TAKER, RESYNCS};
+use ha_core::model::request::Request;
+use ha_core::placement::Resource;
 
 /// A node's part, and the connection if it is another node.
 pub(super) struct Side {
@@ -120,11 +120,7 @@ impl Coordinator<'_> {
         let back = self.run_alone(Side {
             node: node.to_owned(),
             session,
-            request: Request::Handover {
-                peer_placement: None,
-                power: [].into(),
-                rolls_back: true,
-            },
+            request: Request::handover_back(),
         });
         let name = &self.resource.name;
         if back.outcome == Outcome::Done {
@@ -302,7 +298,7 @@ impl Coordinator<'_> {
             };
             if Header::of(&value).event == ReplyKind::End {
                 let mut report = read_report(&self.resource.name, node, &value);
-                if let Outcome::Error { message } = &report.outcome {
+                if let Outcome::Error { message, .. } = &report.outcome {
                     // The same outcome as for a local half that cannot start.
                     report.outcome = self
                         .not_started(&Error::new(ErrorKind::Peer, message))

@@ -5,19 +5,20 @@ use super::attestation::ActivePeers;
 use super::peer_checks::{damaged_sources, disks_too_small};
 use super::perform::{complete_request, fencing_timeout, query_power};
 use super::reporter::{OBSERVE_TIMEOUT, Reporter};
-use crate::base::error::Result;
-use crate::base::finding::{Code, Finding, Refusal, Severity};
-use crate::base::remedy::{Subcommand as Run, advice};
 use crate::control::backend::{Backend, LockGuard};
 use crate::control::cluster::Cluster;
-use crate::model::evidence::Power;
-use crate::model::facts::{Facts, Role};
-use crate::model::plan::Plan;
-use crate::model::request::Request;
-use crate::model::what_if::WhatIf;
-use crate::node::check_keep_directory;
-use crate::placement::Resource;
-use crate::{planner, preflight};
+use crate::preflight;
+use ha_core::error::Result;
+use ha_core::finding::{Code, Finding, Refusal, Severity};
+use ha_core::model::evidence::Power;
+use ha_core::model::facts::{Facts, Role};
+use ha_core::model::plan::Plan;
+use ha_core::model::request::Request;
+use ha_core::model::what_if::WhatIf;
+use ha_core::placement::Resource;
+use ha_core::planner;
+use ha_core::remedy::{Subcommand as Run, advice};
+use ha_node::node::check_keep_directory;
 
 /// Why a request is planned.
 #[derive(Clone, Copy)]
@@ -120,7 +121,7 @@ pub(super) fn plan(
     facts.answers = answers;
     let mut plan = planner::plan(facts, resource, request)?;
     if ignores_edit && *request != Request::Start {
-        plan.findings.push(Finding::new(
+        plan.findings_mut().push(Finding::new(
             Severity::Warning,
             Code::ResourceDiffers,
             facts.conf.path.display().to_string(),

@@ -18,15 +18,15 @@ use super::group::{GroupOptions, plan_group};
 use super::single::{plan, plan_create_container};
 use super::switch::{plan_switch, plan_switch_from};
 use super::takeover_all::plan_takeover_all;
-use crate::base::error::Result;
-use crate::base::finding::Refusal;
 use crate::control::cluster::Cluster;
-use crate::event::{Event, EventKind, SwitchPlan};
-use crate::model::plan::Plan;
-use crate::model::request::{Request, Takeover};
-use crate::model::what_if::WhatIf;
-use crate::node::NewContainer;
-use crate::planner::group::GroupRequest;
+use ha_core::error::Result;
+use ha_core::event::{Event, EventKind, SwitchPlan};
+use ha_core::finding::Refusal;
+use ha_core::model::plan::Plan;
+use ha_core::model::request::{Request, Takeover};
+use ha_core::model::what_if::WhatIf;
+use ha_core::planner::group::GroupRequest;
+use ha_node::node::NewContainer;
 
 /// The result of a dry run on one or several resources.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl<T> Planned<T> {
         for event in events {
             match event.what {
                 EventKind::Refused(refusal) => planned.refusals.push(refusal),
-                EventKind::Stays { why } => planned.skipped.push(Skipped {
+                EventKind::Stays { why, .. } => planned.skipped.push(Skipped {
                     resource: event.resource.unwrap_or_default(),
                     reason: why,
                 }),

@@ -2,12 +2,12 @@
 
 use super::survey::{preflight_all, survey_node};
 use super::switch_planning::{require_node, switch_refusal};
-use crate::base::error::Result;
-use crate::base::finding::{Code, Finding, Refusal};
 use crate::control::cluster::Cluster;
-use crate::model::plan::settle;
-use crate::model::readiness::Blocks;
 use crate::status::{self, Overview, why_not};
+use ha_core::error::Result;
+use ha_core::finding::{Code, Finding, Refusal};
+use ha_core::model::plan::settle;
+use ha_core::model::readiness::Blocks;
 
 /// Whether a node runs a resource or could run it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,14 +6,14 @@ use super::bystanders::Bystanders;
 use super::peer_checks::accept_sources;
 use super::perform::{internal, nothing_to_do, obtain_evidence, perform, perform_fenced};
 use super::reporter::Reporter;
-use crate::base::error::Result;
 use crate::control::backend::Backend;
 use crate::control::cluster::Cluster;
-use crate::event::Report;
-use crate::exec::Outcome;
-use crate::model::facts::Facts;
-use crate::model::plan::Plan;
-use crate::model::request::Request;
+use ha_core::error::Result;
+use ha_core::event::Report;
+use ha_core::exec::Outcome;
+use ha_core::model::facts::Facts;
+use ha_core::model::plan::Plan;
+use ha_core::model::request::Request;
 
 /// Runs a plan after reporting it, with the lock held.
 pub(super) fn execute(

@@ -10,18 +10,18 @@ use super::execute::execute;
 use super::parallel::{GroupReport, in_parallel};
 use super::perform::internal;
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, Sink, sink_to};
-use crate::base::child;
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::base::finding::Refusal;
 use crate::control::backend::Backend;
 use crate::control::cluster::Cluster;
 use crate::control::{authority, backend};
-use crate::event::{Event, EventKind, Observer, Report};
-use crate::model::facts::{Facts, Role};
-use crate::model::plan::Plan;
-use crate::model::request::Armed;
-use crate::placement::Resource;
-use crate::planner::group::{GroupPlan, GroupRequest, PeerReport};
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::event::{Event, EventKind, Observer, Report};
+use ha_core::finding::Refusal;
+use ha_core::model::facts::{Facts, Role};
+use ha_core::model::plan::Plan;
+use ha_core::model::request::Armed;
+use ha_core::placement::Resource;
+use ha_core::planner::group::{GroupPlan, GroupRequest, PeerReport};
+use ha_node::child;
 
 /// The options of [`group`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,7 +48,6 @@ struct Part {
 /// # Errors
 ///
 /// When the facts of a node cannot be gathered, or the options do not fit the request.
-#[doc(hidden)]
 pub fn plan_group(
     cluster: &Cluster,
     request: &GroupRequest,
@@ -246,7 +245,7 @@ fn plan_parts(
             None => Armed::NotAsked,
         },
     };
-    let mut plan = match crate::planner::group::plan_group(&looks, request, &says) {
+    let mut plan = match ha_core::planner::group::plan_group(&looks, request, &says) {
         Ok(plan) => plan,
         Err(refusals) => return Ok(Err(refusals)),
     };

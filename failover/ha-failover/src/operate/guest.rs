@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, sink_to};
 use super::single;
-use crate::base::child;
-use crate::base::done::{Failure, FailureKind};
-use crate::base::error::{Error, ErrorKind, Result};
 use crate::control::agent::{self, AgentState, ResourceStatus};
 use crate::control::cluster::Cluster;
 use crate::control::peer::protocol::{Header, PeerRequest, ReplyKind, read_report};
 use crate::control::peer::ssh::guest_of;
-use crate::event::{Event, Observer, Report};
-use crate::exec::Outcome;
-use crate::model::request::Request;
+use ha_core::done::{Failure, FailureKind};
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::event::{Event, Observer, Report};
+use ha_core::exec::Outcome;
+use ha_core::model::request::Request;
+use ha_node::child;
 
 /// Covers two leases, and the start of slow containers.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -28,7 +28,6 @@ const BUSY_PEER: Duration = Duration::from_secs(120);
 /// # Errors
 ///
 /// If the resource has no guest, or the node does not answer.
-#[doc(hidden)]
 pub fn set_guest_running(
     cluster: &Cluster,
     resource: &str,
@@ -83,7 +82,6 @@ pub fn set_guest_running(
 
 /// Tells the [supervising process](super::in_child) that the caller's next step may take this long. Between
 /// operations it otherwise allows one minute.
-#[doc(hidden)]
 pub fn announce_step(cluster: &Cluster, what: &str, limit: Duration) {
     let limit = limit.saturating_add(OBSERVE_TIMEOUT);
     cluster.guard.begin(child::MAIN, what, limit);
@@ -94,7 +92,6 @@ pub fn announce_step(cluster: &Cluster, what: &str, limit: Duration) {
 /// # Errors
 ///
 /// If a container still fails its health check after two minutes plus `probe_every`.
-#[doc(hidden)]
 pub fn await_healthy_containers(cluster: &Cluster, resource: &str) -> Result<()> {
     let placed = cluster.placement().resource(resource)?;
     let failing = |status: &ResourceStatus| -> Vec<String> {
@@ -126,7 +123,6 @@ pub fn await_healthy_containers(cluster: &Cluster, resource: &str) -> Result<()>
 /// # Errors
 ///
 /// With the agent's reason if it would not.
-#[doc(hidden)]
 pub fn await_standby(cluster: &Cluster, resource: &str) -> Result<()> {
     let is_ready = |it: &ResourceStatus| {
         it.state == AgentState::Standby && it.disarmed.is_none() && it.engine_warning.is_none()
@@ -146,7 +142,6 @@ pub fn await_standby(cluster: &Cluster, resource: &str) -> Result<()> {
 }
 
 /// Follows the local agent until it has taken the resource over by itself.
-#[doc(hidden)]
 pub fn await_failover(cluster: &Cluster, resource: &str, observer: &mut dyn Observer) -> Report {
     let sink = sink_to(observer);
     let reporter = Reporter::new(cluster, resource, &sink);

@@ -20,19 +20,19 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use super::reporter::OBSERVE_TIMEOUT;
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::base::finding::{Code, Finding, Refusal};
-use crate::base::{child, human};
 use crate::control::cluster::Cluster;
-use crate::exec::journal::OperationLog;
-use crate::model::evidence::Attestation;
-use crate::model::facts::Facts;
-use crate::node::counters::{Job, JobKind};
-use crate::node::{Node, checks};
-use crate::state::checks::CheckRecord;
-pub use crate::state::checks::{
-    Affected, AffectedFile, CheckKind, CheckResult, CheckSummary, Integrity,
-};
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::finding::{Code, Finding, Refusal};
+use ha_core::human;
+use ha_core::model::evidence::Attestation;
+use ha_core::model::facts::Facts;
+pub use ha_core::model::records::checks::{Affected, AffectedFile, CheckKind, CheckSummary};
+use ha_node::child;
+use ha_node::journal::OperationLog;
+use ha_node::node::counters::{Job, JobKind};
+use ha_node::node::{Node, checks};
+use ha_node::state::checks::CheckRecord;
+pub use ha_node::state::checks::{CheckResult, Integrity};
 
 /// What to check, and how.
 #[derive(Clone, Copy, Debug)]
@@ -81,7 +81,7 @@ pub fn plan<'a>(
     if findings.is_empty() && options.kind == CheckKind::Verify {
         findings = verify_obstacles(&node, &facts)?;
     }
-    findings.extend(node.running_check().map(|check| {
+    findings.extend(node.records().running_check().map(|check| {
         Finding::error(
             Code::CheckRunning,
             resource,
@@ -210,7 +210,7 @@ pub fn overwrite_peers(cluster: &Cluster, resource: &str, consent: &Attestation)
     let (node, facts) = observe(cluster, resource, CheckKind::Verify)?;
     // In a journal of its own: that of the resource has a writer under its lock.
     let begin_log = || {
-        let dir = node.state_path().join("checks");
+        let dir = node.records().state_path().join("checks");
         OperationLog::begin(
             &dir,
             &("overwrite-peers", consent),
@@ -220,7 +220,8 @@ pub fn overwrite_peers(cluster: &Cluster, resource: &str, consent: &Attestation)
     // The verdict may be what keeps the store from starting.
     if facts.mount.store.is_none() && facts.refused_as_source {
         let log = begin_log()?;
-        node.refute_damage(|| node.lock_after_the_agent("reconnect").map(Some))?;
+        node.operation()
+            .refute_damage(|| node.records().lock_after_the_agent("reconnect").map(Some))?;
         log.end("done");
         return Ok(false);
     }

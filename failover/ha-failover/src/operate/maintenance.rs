@@ -6,12 +6,12 @@ use super::perform::internal;
 use super::reporter::{Reporter, sink_to};
 use super::survey::{REPLY_TIMEOUT, survey_node};
 use super::switch::{plan_switch_from, switch_from};
-use crate::base::error::{Error, Result};
-use crate::base::exit;
 use crate::control::cluster::Cluster;
 use crate::control::peer::protocol::PeerRequest;
-use crate::event::{Event, EventKind, Observer, Report};
-use crate::placement::Resource;
+use ha_core::error::{Error, Result};
+use ha_core::event::{Event, EventKind, Observer, Report};
+use ha_core::exit;
+use ha_core::placement::Resource;
 
 /// Drains a node and keeps resources off it. Without a reason, ends maintenance; nothing fails
 /// back. If the switchover of one resource is refused, none moves.

@@ -6,11 +6,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::reporter::lock;
-use crate::base::error::Result;
-use crate::base::exit_status::ExitStatus;
-use crate::base::{exit, threads};
-use crate::event::{EndOutcome, EndRecord, EventBody, EventRecord, Report};
-use crate::exec::Outcome;
+use ha_core::error::Result;
+use ha_core::event::{EndOutcome, EndRecord, EventBody, EventRecord, Report};
+use ha_core::exec::Outcome;
+use ha_core::exit;
+use ha_core::exit_status::ExitStatus;
+use ha_node::threads;
 
 /// The result of an operation on several resources.
 #[derive(Clone, Debug, PartialEq)]

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::base::error::Result;
-use crate::base::finding::{Code, Finding};
-use crate::base::human;
 use crate::control::cluster::Cluster;
 use crate::control::peer::protocol::PeerRequest;
-use crate::model::facts::{BackingDisk, Disk, Facts};
-use crate::model::request::Request;
-use crate::placement::Resource;
-use crate::state::damage::DamageReason;
+use ha_core::error::Result;
+use ha_core::finding::{Code, Finding};
+use ha_core::human;
+use ha_core::model::facts::{BackingDisk, Disk, Facts};
+use ha_core::model::records::damage::DamageReason;
+use ha_core::model::request::Request;
+use ha_core::placement::Resource;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 

@@ -11,19 +11,19 @@ use serde_json::Value;
 
 use super::reporter::{OBSERVE_TIMEOUT, lock};
 use super::single::run_concurrent;
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::base::{child, exit};
 use crate::control::agent::Health;
-use crate::control::backend;
 use crate::control::cluster::{CancelHandle, Cluster};
 use crate::control::peer::protocol::{
     EventReply, Hello, ModeReply, PeerRequest, StatusReply, read_line,
 };
-use crate::event::{EndOutcome, EndRecord, Event, EventBody, EventRecord};
-use crate::model::request::Request;
 use crate::preflight::Reply;
 use crate::status::Status;
-use crate::{preflight, setup, status};
+use crate::{setup, status};
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::event::{EndOutcome, EndRecord, Event, EventBody, EventRecord};
+use ha_core::exit;
+use ha_core::model::request::Request;
+use ha_node::child;
 
 /// Serves one connection of the [peer protocol](crate::peer) until the client disconnects, and
 /// returns an exit status. The caller must have authenticated the client. See
@@ -156,7 +156,7 @@ fn run(cluster: &Cluster, resource: &str, request: &Request, send: &(dyn Fn(&Val
     let allowed = match request {
         Request::Handover { .. } | Request::Release { .. } => true,
         // A drill's container, which a handover would start too.
-        Request::StartContainer { container } | Request::StopContainer { container } => {
+        Request::StartContainer { container, .. } | Request::StopContainer { container, .. } => {
             let placed = cluster.placement().resource(resource);
             placed.is_ok_and(|placed| {
                 placed
@@ -204,7 +204,7 @@ fn reply_to(
         }
         PeerRequest::Maintenance { reason } => cluster.set_maintenance(reason.as_deref())?,
         PeerRequest::Requirements => {
-            let requirements = preflight::publish(cluster, &status::subjects(statuses));
+            let requirements = cluster.machine.requirements(&status::subjects(statuses));
             let reply = Reply {
                 requirements,
                 ..Reply::default()
@@ -216,21 +216,23 @@ fn reply_to(
             reuse,
         } => {
             let (subjects, agents) = (status::subjects(statuses), Health::ask(cluster));
-            let reports = preflight::check(cluster, &subjects, &agents, &requirements, reuse);
+            let reports =
+                cluster
+                    .machine
+                    .preflight(cluster, &subjects, &agents, &requirements, reuse);
             let reply = Reply {
                 reports,
                 ..Reply::default()
             };
             send(&encode(&reply));
         }
-        // The remaining requests examine the host.
-        _ if cluster.is_simulated() => return Err(backend::not_simulated("this peer request")),
         PeerRequest::Disarmed { said } => {
+            cluster.require_host("disarm")?;
             let said = said.merge(&cluster.placement().local.state_dir)?;
             send(&encode(&ModeReply { said }));
         }
         PeerRequest::AcceptOverwrite { resource } => {
-            cluster.node(&resource)?.accept_inconclusive()?
+            cluster.node(&resource)?.operation().accept_inconclusive()?
         }
         PeerRequest::Confirm { resource, node } => {
             send(&encode(&cluster.node(&resource)?.testimony_for(&node)?));
@@ -242,7 +244,10 @@ fn reply_to(
         } => cluster
             .node(&resource)?
             .record_departure(&node, generation)?,
-        PeerRequest::SetUp => setup::tell(cluster, send)?,
+        PeerRequest::SetUp => {
+            cluster.require_host("checking the host")?;
+            setup::tell(cluster, send)?;
+        }
         // Handled by the caller.
         PeerRequest::Run { .. } | PeerRequest::Interrupt { .. } => {}
     }

@@ -6,20 +6,19 @@ use std::time::{Duration, Instant};
 
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, lock};
 use super::stopping::{BestEffort, needs_no_records};
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::base::threads;
-use crate::control::agent;
 use crate::control::backend::Backend;
 use crate::control::cluster::Cluster;
-use crate::event::{EventKind, Report};
-use crate::exec::{Control, Executor, Outcome};
-use crate::model::action::{Action, are_off};
-use crate::model::evidence::{FenceEvidence, Fencer, Power};
-use crate::model::facts::{ContainerFacts, Facts};
-use crate::model::plan::{EvidenceNeed, Runnable, Step};
-use crate::model::request::{Armed, Request};
-use crate::placement::Resource;
-use crate::{exec, planner};
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::event::{EventKind, Report};
+use ha_core::exec::{Control, Executor, Outcome};
+use ha_core::model::action::{Action, are_off};
+use ha_core::model::evidence::{FenceEvidence, Fencer, Power};
+use ha_core::model::facts::{ContainerFacts, Facts};
+use ha_core::model::plan::{EvidenceNeed, Runnable, Step};
+use ha_core::model::request::{Armed, Request};
+use ha_core::placement::Resource;
+use ha_core::{exec, planner};
+use ha_node::threads;
 
 /// Completes the request: asks the peer, and asks the fence agent for the power
 /// state, which changes nothing.
@@ -51,7 +50,7 @@ pub(super) fn complete_request(
                 );
                 if let Some(fencer) = &cluster.fencer {
                     *takeover = std::mem::take(takeover).by(&mut *lock(fencer), other)?;
-                } else if let Some(mut fencer) = crate::fence::for_resource(resource) {
+                } else if let Some(mut fencer) = ha_node::fence::for_resource(resource) {
                     takeover
                         .power
                         .insert(other.to_owned(), fencer.status(other)?);
@@ -83,7 +82,7 @@ pub(super) fn query_power(
     }
     if let Some(fencer) = &cluster.fencer {
         power.insert(node.to_owned(), lock(fencer).status(node)?);
-    } else if let Some(mut fencer) = crate::fence::for_resource(resource) {
+    } else if let Some(mut fencer) = ha_node::fence::for_resource(resource) {
         power.insert(node.to_owned(), fencer.status(node)?);
     }
     Ok(())
@@ -178,10 +177,10 @@ pub(super) fn perform(
         executor.run(&mut BestEffort::new(node, facts), &mut watch)?
     } else {
         node.note(facts)?;
-        executor.run(node, &mut watch)?
+        executor.run(&mut *node.operation(facts.open.as_ref()), &mut watch)?
     };
     if let Some(node) = node.host() {
-        node.keep_timings(&timings);
+        node.records().keep_timings(&timings);
         let reads_conf = (*request == Request::Reload && facts.differs_offline.is_empty())
             || (connects && facts.drbd.is_none());
         if reads_conf && outcome == Outcome::Done {
@@ -197,7 +196,7 @@ pub(super) fn perform(
     if settles && outcome == Outcome::Done {
         let facts = node.facts()?;
         if let Some(open) = facts.open.as_ref().filter(|_| facts.open_is_settled()) {
-            exec::close(node, open)?;
+            exec::close(&mut *node.operation(None), open)?;
         }
     }
     let mut report = Report::new(&reporter.resource, outcome, Duration::ZERO);
@@ -245,9 +244,7 @@ pub(super) fn obtain_evidence(
         _ => None,
     };
     // No node is fenced for an operation that would fail at its first record.
-    if !cluster.is_simulated() {
-        agent::can_record(&cluster.placement().local.state_dir, &resource.name)?;
-    }
+    cluster.machine.can_record(cluster, &resource.name)?;
     let mut all: Vec<FenceEvidence> = Vec::new();
     for need in needs {
         let peer = &need.node;
@@ -269,7 +266,7 @@ pub(super) fn obtain_evidence(
                 match own {
                     Some(fencer) => obtain(&mut *lock(fencer)),
                     None => {
-                        let mut fencer = crate::fence::for_resource(resource)
+                        let mut fencer = ha_node::fence::for_resource(resource)
                             .ok_or_else(|| internal("no fence method"))?;
                         obtain(&mut fencer)
                     }
@@ -335,11 +332,11 @@ pub(super) fn nothing_to_do(
     if *request == Request::Reload
         && let Some(node) = node.host()
     {
-        crate::node::purge_secrets(node, &facts)?;
+        ha_node::node::purge_secrets(node, &facts)?;
         node.note_conf_if_running(&facts);
     }
     if let Some(open) = facts.open.filter(|open| open.request == request.name()) {
-        let closed = exec::close(node, &open);
+        let closed = exec::close(&mut *node.operation(None), &open);
         if !needs_no_records(request) {
             closed?;
         }

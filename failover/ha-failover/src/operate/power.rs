@@ -1,10 +1,10 @@
 //! Reads a node's power state, and switches it on.
 
 use super::announce_step;
-use crate::base::error::{Error, ErrorKind, Result};
 use crate::control::cluster::Cluster;
-use crate::fence;
-use crate::model::evidence::Power;
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::model::evidence::Power;
+use ha_node::fence;
 
 /// Returns the power state that the fence device of `node` reports. With `switch_on`, switches it on first.
 ///

@@ -5,15 +5,15 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::spans::Spans;
-use crate::base::child;
-use crate::base::child::Guard;
-use crate::base::error::Result;
-use crate::base::finding::Refusal;
 use crate::control::cluster::Cluster;
-use crate::event::{Event, EventKind, Observer, Report};
-use crate::exec;
-use crate::exec::Outcome;
-use crate::model::plan::Plan;
+use ha_core::error::Result;
+use ha_core::event::{Event, EventKind, Observer, Report};
+use ha_core::exec;
+use ha_core::exec::Outcome;
+use ha_core::finding::Refusal;
+use ha_core::model::plan::Plan;
+use ha_node::child;
+use ha_node::child::Guard;
 
 /// Gathering facts has its own timeout; this one covers a hang before that starts.
 pub(super) const OBSERVE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -126,10 +126,11 @@ impl<'a> Reporter<'a> {
                 action,
                 undo,
                 at_ms,
+                ..
             } => {
                 let deadlines = &self.deadlines[usize::from(undo)];
                 let deadline = deadlines.get(n - 1).copied().unwrap_or_default();
-                let deadline = deadline.saturating_add(crate::node::LATE);
+                let deadline = deadline.saturating_add(ha_node::node::LATE);
                 // Other steps may run in parallel: each has its own deadline.
                 self.guard
                     .begin(&self.step_task(n), &action.to_string(), deadline);
@@ -154,6 +155,7 @@ impl<'a> Reporter<'a> {
                 result,
                 ms,
                 at_ms,
+                ..
             } => {
                 self.last_step_ms = at_ms;
                 self.running_steps = self.running_steps.saturating_sub(1);

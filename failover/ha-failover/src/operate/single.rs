@@ -10,19 +10,19 @@ use super::execute::execute;
 use super::perform::prefixed;
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, Sink, sink_to};
 use super::stopping::LastResort;
-use crate::base::child;
-use crate::base::error::{Error, Result};
-use crate::base::finding::Refusal;
 use crate::control::backend::Backend;
 use crate::control::cluster::Cluster;
 use crate::control::{agent, authority};
-use crate::event::{EventKind, Observer, Report, Syncing};
-use crate::exec::Outcome;
-use crate::model::facts::Drbd;
-use crate::model::plan::Plan;
-use crate::model::request::Request;
-use crate::model::what_if::WhatIf;
-use crate::node::NewContainer;
+use ha_core::error::{Error, Result};
+use ha_core::event::{EventKind, Observer, Report, Syncing};
+use ha_core::exec::Outcome;
+use ha_core::finding::Refusal;
+use ha_core::model::facts::Drbd;
+use ha_core::model::plan::Plan;
+use ha_core::model::request::Request;
+use ha_core::model::what_if::WhatIf;
+use ha_node::child;
+use ha_node::node::NewContainer;
 
 /// Carries out a request for one resource of this node.
 ///
@@ -157,7 +157,7 @@ fn run_locked(
         && !cluster.for_agent
         && node.host().is_some()
     {
-        plan.findings.extend(match request {
+        plan.findings_mut().extend(match request {
             Request::Reload if lock.is_ok() => agent::reload_agent(node.resource()),
             _ => agent::stale_placement(node.resource()),
         });
@@ -165,7 +165,7 @@ fn run_locked(
     // Another node may be about to start the containers, so nothing may restart them here.
     let steps_down = cluster.for_agent && matches!(request, Request::StopFailingWrites { .. });
     if steps_down {
-        plan.undo.clear();
+        plan.forgo_undo();
     }
     // Without the lock the findings above may still be useful; nothing is done.
     let _lock = lock?;
@@ -175,7 +175,7 @@ fn run_locked(
         // A Primary that cannot unmount would keep every other node from starting the service.
         report.advice = node
             .host()
-            .and_then(|node| node.kill_all_holders())
+            .and_then(|node| node.operation().kill_all_holders())
             .or(report.advice);
     }
     Ok(report)
@@ -200,7 +200,6 @@ fn run_locked(
 /// # }
 /// # Ok::<(), ha_failover::Error>(())
 /// ```
-#[doc(hidden)]
 pub fn plan(
     cluster: &Cluster,
     resource: &str,
@@ -224,7 +223,7 @@ pub fn plan(
     let prepared = driver::prepare(cluster, &mut *node, request, purpose, &reporter)?;
     Ok(prepared.plan.map(|mut plan| {
         let bystanders = Bystanders::of(cluster, resource, &prepared.request, plan.evidence());
-        plan.findings.extend(bystanders.findings());
+        plan.findings_mut().extend(bystanders.findings());
         plan
     }))
 }
@@ -278,7 +277,6 @@ pub fn wait_sync(
 /// # Errors
 ///
 /// Those of [`Node::create_container`](crate::Node::create_container) that are known before.
-#[doc(hidden)]
 pub fn plan_create_container(cluster: &Cluster, resource: &str, new: &NewContainer) -> Result<()> {
     let mut node = cluster.node(resource)?;
     cluster
@@ -317,14 +315,16 @@ pub fn create_container(
     let sink = sink_to(observer);
     let reporter = Reporter::new(cluster, resource, &sink);
     let mut node = cluster.node(resource)?;
-    let _lock = node.lock_after_the_agent(&format!("create-container {resource} {}", new.name))?;
+    let _lock = node
+        .records()
+        .lock_after_the_agent(&format!("create-container {resource} {}", new.name))?;
     reporter.set_deadline(&format!("create container {}", new.name), deadline);
     let outcome = match &node.import_container(new, deadline)?[..] {
         [] => Outcome::Done,
         lost => Outcome::Incomplete {
             failed: vec![(
                 format!("create container {}", new.name),
-                crate::base::done::Failure::omitted(lost),
+                ha_core::done::Failure::omitted(lost),
             )],
         },
     };

@@ -9,7 +9,7 @@ mod with {
     use std::collections::BTreeMap;
 
     use super::Number;
-    use crate::event::Report;
+    use ha_core::event::Report;
 
     #[derive(Debug)]
     pub(crate) struct Spans {
@@ -58,7 +58,7 @@ mod with {
 #[cfg(not(feature = "tracing"))]
 mod without {
     use super::Number;
-    use crate::event::Report;
+    use ha_core::event::Report;
 
     #[derive(Debug)]
     pub(crate) struct Spans;

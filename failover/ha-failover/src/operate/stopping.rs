@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
-use crate::base::error::Result;
 use crate::control::backend::Backend;
-use crate::exec::journal::Record;
-use crate::exec::world::{Done, Failure, FailureKind, World};
-use crate::model::action::Action;
-use crate::model::evidence::FenceEvidence;
-use crate::model::facts::Facts;
-use crate::model::plan::Plan;
-use crate::model::request::Request;
-use crate::node::Node;
-use crate::node::silence::{Timer, silence};
-use crate::placement::Resource;
+use ha_core::done::{Done, Failure, FailureKind};
+use ha_core::error::Result;
+use ha_core::exec::journal::Record;
+use ha_core::exec::world::World;
+use ha_core::model::action::Action;
+use ha_core::model::evidence::FenceEvidence;
+use ha_core::model::facts::Facts;
+use ha_core::model::plan::Plan;
+use ha_core::model::request::Request;
+use ha_core::placement::Resource;
+use ha_node::node::Node;
+use ha_node::node::silence::{Timer, silence};
 
 /// How long the plan of a forced stop has to kill the containers itself.
 const PLAN_KILLS_WITHIN: Duration = Duration::from_secs(10);
@@ -28,25 +29,25 @@ pub(super) fn needs_no_records(request: &Request) -> bool {
 
 /// A node on which a failed write to the journal or the ledger becomes a note on a step.
 pub(super) struct BestEffort<'a> {
-    node: &'a mut dyn Backend,
+    world: Box<dyn World + 'a>,
     /// After a failure nothing more is appended, so that the journal has no gaps.
     journal_failed: bool,
     unreported: Option<String>,
 }
 
 impl<'a> BestEffort<'a> {
-    pub(super) fn new(node: &'a mut dyn Backend, facts: &Facts) -> Self {
+    pub(super) fn new(node: &'a dyn Backend, facts: &Facts) -> Self {
         BestEffort {
             unreported: node.note(facts).err().map(|e| e.chain()),
             journal_failed: false,
-            node,
+            world: node.operation(facts.open.as_ref()),
         }
     }
 }
 
 impl World for BestEffort<'_> {
     fn facts(&mut self) -> Result<Facts> {
-        self.node.facts()
+        self.world.facts()
     }
 
     fn perform(
@@ -59,7 +60,7 @@ impl World for BestEffort<'_> {
             action,
             Action::RecordReleased | Action::RecordPeerOwns { .. }
         );
-        let done = match self.node.perform(action, evidence, deadline) {
+        let done = match self.world.perform(action, evidence, deadline) {
             Err(failure) if records && failure.kind == FailureKind::Failed => {
                 self.unreported = Some(failure.message);
                 Done::now()
@@ -77,20 +78,20 @@ impl World for BestEffort<'_> {
         action: &Action,
         deadline: Duration,
     ) -> Option<std::result::Result<Done, Failure>> {
-        self.node.perform_beside(action, deadline)
+        self.world.perform_beside(action, deadline)
     }
 
     fn make_ready(&mut self, plan: &Plan) {
-        self.node.make_ready(plan);
+        self.world.make_ready(plan);
     }
 
     fn rest(&self) {
-        self.node.rest();
+        self.world.rest();
     }
 
     fn journal(&mut self, record: &Record) -> Result<()> {
         if !self.journal_failed
-            && let Err(e) = self.node.journal(record)
+            && let Err(e) = self.world.journal(record)
         {
             (self.journal_failed, self.unreported) = (true, Some(e.chain()));
         }
@@ -98,15 +99,15 @@ impl World for BestEffort<'_> {
     }
 
     fn interrupted(&self) -> bool {
-        self.node.interrupted()
+        self.world.interrupted()
     }
 
     fn now(&self) -> Duration {
-        self.node.now()
+        self.world.now()
     }
 
     fn wall(&self) -> String {
-        self.node.wall()
+        self.world.wall()
     }
 }
 

@@ -7,17 +7,17 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::perform::internal;
-use crate::base::error::{Error, Result};
 use crate::control::agent::Health;
 use crate::control::backend;
 use crate::control::cluster::Cluster;
 use crate::control::peer::protocol::{Header, PeerState, decode};
 use crate::control::peer::session::Session;
-use crate::model::facts::{Facts, Role};
-use crate::placement::Resource;
 use crate::preflight::Reuse;
 use crate::status::Answers;
 use crate::{preflight, status};
+use ha_core::error::{Error, Result};
+use ha_core::model::facts::{Facts, Role};
+use ha_core::placement::Resource;
 
 /// How long another node may take to report its facts.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(60);

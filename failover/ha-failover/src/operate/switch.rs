@@ -16,14 +16,14 @@ use super::survey::{
     NodeState, REPLY_TIMEOUT, Survey, preflight_all, reports_on, survey_all, survey_node,
 };
 use super::switch_planning::{Decision, Target, decide, delegation, require_node};
-use crate::base::child;
-use crate::base::error::Result;
 use crate::control::authority;
 use crate::control::cluster::Cluster;
-use crate::event::{Event, EventKind, Observer, Report};
-use crate::exec::Outcome;
-use crate::model::request::{Armed, Request};
-use crate::placement::Resource;
+use ha_core::error::Result;
+use ha_core::event::{Event, EventKind, Observer, Report};
+use ha_core::exec::Outcome;
+use ha_core::model::request::{Armed, Request};
+use ha_core::placement::Resource;
+use ha_node::child;
 
 /// How often to poll a target that is still working.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -126,7 +126,6 @@ pub fn switch_from(
 /// # Errors
 ///
 /// As for [`switch`].
-#[doc(hidden)]
 pub fn plan_switch_from(cluster: &Cluster, from: &str) -> Result<Vec<Event>> {
     let surveys = survey_resources_of(cluster, from)?.into_iter();
     let plans = surveys.map(|(resource, survey)| {
@@ -199,7 +198,6 @@ fn survey_timeout(cluster: &Cluster, resource: &Resource) -> Duration {
 /// # Errors
 ///
 /// Those of [`switch`].
-#[doc(hidden)]
 pub fn plan_switch(cluster: &Cluster, resource: &str, to: Option<&str>) -> Result<Event> {
     let resource = cluster.placement.resource(resource)?;
     if let Some(left) = controlled_elsewhere(cluster, resource, Target::named(to), None) {
@@ -286,13 +284,13 @@ fn switch_one(
             request,
         })
     };
-    let target = side(&plan.to, plan.take.request.clone());
+    let target = side(&plan.to, plan.take.request().clone());
     let source = plan.give.as_ref().and_then(|give| {
-        let mut release = give.request.clone();
+        let mut release = give.request().clone();
         if let Request::Release { peer_armed, .. } = &mut release {
             *peer_armed = Armed::NotAsked;
         }
-        side(&give.node, release)
+        side(give.node(), release)
     });
     let target =
         target.ok_or_else(|| internal("a resource without the node it was planned for"))?;

@@ -6,18 +6,19 @@ use super::automatic::Delegation;
 use super::coordinate::Side;
 use super::perform::{internal, query_power};
 use super::survey::{NodeState, Survey, preflight_all, reports_on, survey_all};
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::base::finding::{Code, Finding, Refusal, Severity};
 use crate::control::agent::ResourceStatus;
 use crate::control::authority::SWITCH;
 use crate::control::cluster::Cluster;
-use crate::event::{Event, EventKind, SwitchPlan};
-use crate::model::evidence::Power;
-use crate::model::facts::Drbd;
-use crate::model::plan::{Plan, settle};
-use crate::model::request::{Armed, Request};
-use crate::placement::{Resource, differences, digest_of, listed};
-use crate::{planner, preflight};
+use crate::preflight;
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::event::{Event, EventKind, SwitchPlan};
+use ha_core::finding::{Code, Finding, Refusal, Severity};
+use ha_core::model::evidence::Power;
+use ha_core::model::facts::Drbd;
+use ha_core::model::plan::{Plan, settle};
+use ha_core::model::request::{Armed, Request};
+use ha_core::placement::{Resource, differences, digest_of, listed};
+use ha_core::planner;
 
 /// The requested destination.
 #[derive(Clone, Copy)]
@@ -209,11 +210,11 @@ fn interrupted_target(states: &[NodeState]) -> Option<&str> {
 /// release is open, every switchover without a named target would count as its repetition.
 fn open_release(resource: &Resource, states: Vec<NodeState>, to: &str) -> Option<Side> {
     let target = states.iter().find(|s| s.node == to)?;
-    let request = Request::Release {
-        to: Some(to.to_owned()),
-        peer_placement: Some(digest_of(&target.placement)),
-        peer_armed: Armed::No(format!("{to} is already active")),
-    };
+    let request = Request::release(
+        Some(to),
+        Some(digest_of(&target.placement)),
+        Armed::No(format!("{to} is already active")),
+    );
     let is_source = |s: &NodeState| s.node != to && s.was_interrupted_in("release");
     let source = states.into_iter().find(is_source)?;
     planner::plan(&source.facts, resource, &request).ok()?;
@@ -250,10 +251,7 @@ pub(super) fn delegation<'a>(
         .filter(|_| !cluster.for_agent)
         .and_then(|drbd| drbd.differs_here());
     if let Some(kib) = differs {
-        let evidence = format!(
-            "{} differ between the replicas",
-            crate::base::human::kib(kib)
-        );
+        let evidence = format!("{} differ between the replicas", ha_core::human::kib(kib));
         let remedy = format!(
             "`failover verify {} --last` says how to repair that",
             resource.name
@@ -334,18 +332,10 @@ fn plan_both_sides(
         let differs = digests.iter().find(|d| **d != ours);
         differs.or(digests.first()).cloned()
     };
-    let handover = Request::Handover {
-        peer_placement: placement(to),
-        power: power.clone(),
-        rolls_back: false,
-    };
+    let handover = Request::handover_with_power(placement(to), power.clone());
     let take = Some(planner::plan(&target.facts, resource, &handover));
     let give = from.map(|source| {
-        let release = Request::Release {
-            to: Some(to.to_owned()),
-            peer_placement: placement(&source.node),
-            peer_armed: Armed::Yes,
-        };
+        let release = Request::release(Some(to), placement(&source.node), Armed::Yes);
         planner::plan(&source.facts, resource, &release)
     });
     let mut findings = Vec::new();
@@ -383,7 +373,7 @@ fn plan_both_sides(
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
     use super::*;
-    use crate::model::facts::{Facts, Role};
+    use ha_core::model::facts::{Facts, Role};
 
     /// A node in this role, on which the command `left` was cut short.
     fn state(node: &str, role: Role, left: Option<&str>) -> NodeState {

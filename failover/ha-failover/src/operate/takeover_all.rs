@@ -9,21 +9,21 @@ use super::parallel::{GroupReport, Patience, in_turn, width};
 use super::perform::{complete_request, obtain_evidence, perform_fenced};
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, Sink, sink_to};
 use super::{automatic, driver};
-use crate::base::child;
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::base::finding::{Code, Finding, Refusal, Severity};
 use crate::control::agent::ResourceStatus;
 use crate::control::backend::{Backend, LockGuard};
 use crate::control::cluster::Cluster;
 use crate::control::{authority, backend};
-use crate::event::{Event, EventKind, Observer, Report};
-use crate::exec::Outcome;
-use crate::model::evidence::FenceEvidence;
-use crate::model::facts::{Facts, Role};
-use crate::model::plan::EvidenceNeed;
-use crate::model::request::{Request, Takeover};
-use crate::model::what_if::WhatIf;
-use crate::placement::Resource;
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::event::{Event, EventKind, Observer, Report};
+use ha_core::exec::Outcome;
+use ha_core::finding::{Code, Finding, Refusal, Severity};
+use ha_core::model::evidence::FenceEvidence;
+use ha_core::model::facts::{Facts, Role};
+use ha_core::model::plan::EvidenceNeed;
+use ha_core::model::request::{Request, Takeover};
+use ha_core::model::what_if::WhatIf;
+use ha_core::placement::Resource;
+use ha_node::child;
 
 /// Additional time for DRBD after it should have noticed a loss.
 const DETECTION_MARGIN: Duration = Duration::from_secs(10);
@@ -278,7 +278,6 @@ fn fence_and_take_over(
 /// # Errors
 ///
 /// As for [`takeover_all`], and when the facts of this node cannot be gathered.
-#[doc(hidden)]
 pub fn plan_takeover_all(
     cluster: &Cluster,
     lost: &str,
@@ -372,7 +371,7 @@ fn shared<'a>(cluster: &'a Cluster, lost: &str) -> Result<Vec<&'a Resource>> {
 fn with_common_fencer(cluster: &Cluster, resources: &[&Resource]) -> Cluster {
     let mut agents = resources
         .iter()
-        .filter_map(|r| crate::fence::for_resource(r));
+        .filter_map(|r| ha_node::fence::for_resource(r));
     match agents.next() {
         Some(agent) if cluster.fencer.is_none() => cluster.clone().with_fencer(agent),
         _ => cluster.clone(),

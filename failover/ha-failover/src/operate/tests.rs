@@ -7,9 +7,9 @@ use std::thread;
 use serde_json::json;
 
 use super::*;
-use crate::control::backend::Conditions;
 use crate::control::peer::protocol::read_report;
 use crate::sim::Simulator;
+use crate::sim::backend::Conditions;
 use crate::{
     Action, Code, ErrorKind, FailureKind, GroupRequest, Outcome, Placement, Request, Takeover, exit,
 };
@@ -88,10 +88,8 @@ fn an_attestation_is_refused_while_the_peer_reports_being_active() {
     let sim = Simulator::example();
     sim.with_model("r0", |model| model.set_link(false)).unwrap();
     let standby = sim.cluster("node2").unwrap();
-    let takeover = Takeover {
-        attest: Some(crate::Attestation::new("test: node1 is off").unwrap()),
-        ..Takeover::default()
-    };
+    let mut takeover = Takeover::default();
+    takeover.attest = Some(crate::Attestation::new("test: node1 is off").unwrap());
     let request = Request::Takeover(takeover.clone());
     let refusal = plan(&standby, "r0", &request, &[]).unwrap().unwrap_err();
     assert_eq!(refusal.findings[0].code, Code::PeerPrimary);
@@ -330,7 +328,7 @@ fn manual_operations_and_their_dry_runs_are_refused_while_the_agent_has_control(
     placement.local.state_dir = dir.path().into();
     placement.local.drbd_conf = dir.path().join("drbd.conf");
     std::fs::create_dir(dir.path().join("r0")).unwrap();
-    std::fs::write(crate::state::arbiter::noted(dir.path(), "r0"), "{}").unwrap();
+    std::fs::write(ha_node::state::arbiter::noted(dir.path(), "r0"), "{}").unwrap();
     let cluster = Cluster::new(placement, "node1");
     let takeover = Takeover::default();
     for request in [
@@ -416,7 +414,7 @@ fn refusals_of_every_move(sim: &Simulator) -> Vec<(&'static str, Vec<Code>)> {
 #[test]
 fn every_move_is_refused_if_pacemaker_has_control_or_the_target_fails_preflight() {
     let mut managed = Conditions::default();
-    managed.controllers.pacemaker = Some(crate::node::cib::Control {
+    managed.controllers.pacemaker = Some(ha_node::node::cib::Control {
         id: "r0-clone".into(),
         runs: true,
     });
@@ -456,4 +454,26 @@ fn boot_does_not_start_a_store_that_has_an_etcd_record() {
     sim.set_conditions("node1", Conditions::default());
     _ = boot(&node1, &[], &mut ignore).unwrap();
     assert_active(&sim, "node1");
+}
+
+#[test]
+fn guest_container_does_not_change_the_placement_digest() {
+    let cluster = Simulator::example().cluster("node1").unwrap();
+    let digest = cluster.placement().resource("r0").unwrap().digest();
+    for wrong in ["web", "../x", ""] {
+        let refused = cluster.clone().hosting("r0", wrong).unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::Usage, "{wrong}");
+    }
+    let hosts = cluster.hosting("r0", "drill").unwrap();
+    let r0 = hosts.placement().resource("r0").unwrap();
+    assert_eq!((r0.containers.len(), r0.digest()), (3, digest));
+}
+
+#[test]
+fn cluster_refuses_a_placement_that_was_edited_into_an_invalid_one() {
+    let mut placement = Placement::parse(EXAMPLE, "test").unwrap();
+    placement.resources[0].containers[0].name = "../x".into();
+    let error = placement.validate().unwrap_err().to_string();
+    let refused = Simulator::new(placement).cluster("node1").unwrap_err();
+    assert_eq!(refused.to_string(), error);
 }

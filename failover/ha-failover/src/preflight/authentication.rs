@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::finding::{Code, Finding, Severity};
-use crate::base::remedy::{Subcommand as Run, advice};
-use crate::model::facts::{ConfPeer, Facts};
-use crate::model::preflight::Published;
-use crate::placement::fnv1a;
-use crate::secret::Secret;
+use ha_core::finding::{Code, Finding, Severity};
+use ha_core::model::facts::{ConfPeer, Facts};
+use ha_core::model::preflight::Published;
+use ha_core::placement::fnv1a;
+use ha_core::remedy::{Subcommand as Run, advice};
+use ha_core::secret::Secret;
 
 /// The checksum of each of this node's connections, by peer.
 pub(super) fn checksums(facts: &Facts) -> BTreeMap<String, u16> {
@@ -50,8 +50,8 @@ fn checksum(peer: &ConfPeer) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::facts::{Drbd, Link, PeerFacts, Role};
-    use crate::model::preflight::Requirements;
+    use ha_core::model::facts::{Drbd, Link, PeerFacts, Role};
+    use ha_core::model::preflight::Requirements;
 
     fn facts(node: &str, peer: &str, secret: Option<&str>) -> Facts {
         let mut facts = Facts {

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::base::error::Result;
-use crate::base::finding::{Code, Finding, Severity};
-use crate::base::remedy::{Subcommand as Run, advice};
-use crate::placement::Resource;
-use crate::state::ledger::{read_json, write_json};
+use ha_core::error::Result;
+use ha_core::files::{read_json, write_json};
+use ha_core::finding::{Code, Finding, Severity};
+use ha_core::placement::Resource;
+use ha_core::remedy::{Subcommand as Run, advice};
 
 const FILE: &str = "behind.json";
 

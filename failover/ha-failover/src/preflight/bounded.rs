@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nix::fcntl::{Flock, FlockArg};
 
-use crate::base::files::make_dirs;
+use ha_core::files::make_dirs;
 
 /// The longest wait for one item.
 pub(super) const LIMIT: Duration = Duration::from_secs(10);

@@ -9,12 +9,12 @@ use std::time::Duration;
 use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-use crate::base::files::{make_dirs, read_json, write_json};
-use crate::base::finding::Finding;
-use crate::base::runtime;
-use crate::model::preflight::Reuse;
+use ha_core::files::{make_dirs, read_json, write_json};
+use ha_core::finding::Finding;
+use ha_core::model::preflight::Reuse;
+use ha_core::runtime;
 
-const DIR: &str = runtime_path!("preflight");
+const DIR: &str = "/run/ha-failover/preflight";
 
 /// Seconds until a pass expires.
 const PASS_LASTS: u64 = 300;

@@ -7,6 +7,7 @@ mod tree;
 use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 
+use crate::preflight::requirements::public_setting;
 use ha_container::Usage;
 use lxc_rs::{ConfigChecker, ConfigFile, Problem};
 
@@ -14,10 +15,10 @@ use super::bounded;
 use super::cache::{self, Entry};
 use super::report::{Report, Reports, Subject, is_active};
 use super::requirements::leads_into;
-use crate::base::error::chain;
-use crate::base::finding::{Code, Finding};
 use crate::control::cluster::Cluster;
-use crate::model::preflight::{Published, Requirements, Reuse, Setting};
+use ha_core::error::chain;
+use ha_core::finding::{Code, Finding};
+use ha_core::model::preflight::{Published, Requirements, Reuse};
 use needs::Machine;
 
 /// Reports on the resources for which this node is a standby with known requirements.
@@ -77,7 +78,7 @@ fn report(machine: &Machine, resource: &str, needs: &Requirements, reuse: Reuse)
         let usage = Usage::of(Path::new("/"), &config);
         let all = usage.settings().iter();
         let all: Vec<_> = all
-            .filter_map(|s| Setting::public(&s.key, s.value.to_str()?))
+            .filter_map(|s| public_setting(&s.key, s.value.to_str()?))
             .collect();
         let subject = format!("container {name}");
         findings.extend(machine.unmet(&subject, &usage, &[]));

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Published, Report, Reports, Reuse, Subject, check, publish};
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::base::finding::{Code, Finding};
+use super::{Published, Report, Reports, Reuse, Subject};
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
 use crate::control::peer::Session;
 use crate::control::peer::protocol::PeerRequest;
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::finding::{Code, Finding};
 
 /// The answer to [`PeerRequest::Requirements`] or [`PeerRequest::Preflight`].
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ pub(crate) fn exchange(
     let limit = Duration::from_secs(if reuse == Reuse::Recent { 20 } else { 60 });
     let mut all = BTreeMap::new();
     let (mut published, replies) = ask(peers, &PeerRequest::Requirements, limit, || {
-        publish(cluster, here)
+        cluster.machine.requirements(here)
     });
     for (node, reply) in replies {
         match reply {
@@ -50,7 +50,11 @@ pub(crate) fn exchange(
         requirements: published.clone(),
         reuse,
     };
-    let local = || check(cluster, here, agents, &published, reuse);
+    let local = || {
+        cluster
+            .machine
+            .preflight(cluster, here, agents, &published, reuse)
+    };
     let (own, replies) = ask(peers, &question, limit, local);
     for (node, reply) in replies {
         if reply.is_err() {

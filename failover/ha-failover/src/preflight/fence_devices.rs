@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use super::cache::{self, Entry};
 use super::report::{Reports, Subject};
-use crate::base::finding::{Code, Finding};
 use crate::control::cluster::Cluster;
-use crate::model::preflight::Reuse;
-use crate::placement::{Fence, Resource};
+use ha_core::finding::{Code, Finding};
+use ha_core::model::preflight::Reuse;
+use ha_core::placement::{Fence, Resource};
 
 /// The wait for a test when an expired result can be shown instead.
 const REFRESH_WAIT: Duration = Duration::from_secs(1);
@@ -89,7 +89,7 @@ fn run(resource: &Resource, peer: &str, inputs: u64) -> Entry {
     if let Some(missing) = super::installed::fence_programs(resource).first() {
         return failed(missing);
     }
-    match crate::fence::device_fault(resource, peer) {
+    match ha_node::fence::device_fault(resource, peer) {
         // DRBD shows a failed peer as connected until it has timed out.
         Some(fault) => failed(&fault.finding).volatile(fault.reported_off),
         None => Entry::new(inputs, Vec::new()),

@@ -13,15 +13,16 @@ use nix::unistd::{AccessFlags, access};
 use node_ops::mounts::{self, Mount};
 
 use super::report::is_active;
-use crate::base::finding::{Code, Finding, Severity};
-use crate::base::remedy::{Subcommand as Run, advice};
-use crate::base::reserve;
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
-use crate::model::facts::Facts;
-use crate::model::preflight::Published;
-use crate::node::probe::{self, NetworkFault};
-use crate::placement::{ClientNetwork, Resource};
+use ha_core::finding::{Code, Finding, Severity};
+use ha_core::model::facts::Facts;
+use ha_core::model::preflight::Published;
+use ha_core::placement::{ClientNetwork, Resource};
+use ha_core::remedy::{Subcommand as Run, advice};
+use ha_core::reserve;
+use ha_node::node::mount_checks;
+use ha_node::node::probe::{self, NetworkFault};
 
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -104,18 +105,20 @@ impl<'a> Host<'a> {
         if !resource.has_data(&facts.node) {
             return Vec::new();
         }
-        let mut findings = resource.check_mount_options();
+        let mut findings = mount_checks::check_mount_options(resource);
         findings.extend(super::installed::hooks(resource));
         if facts.mount.store.is_some() {
             let table = self
                 .mounts
                 .get_or_init(|| mounts::table().unwrap_or_default());
             let mount = table.iter().rfind(|m| m.mount_point == resource.mount);
-            findings.extend(mount.and_then(|m| resource.check_mounted_subvolume(m)));
+            findings.extend(mount.and_then(|m| mount_checks::check_mounted_subvolume(resource, m)));
         } else if let Some(volume) = facts.conf.volumes.get(&resource.volume) {
             let published = known.get(&resource.name).and_then(|r| r.fsid.as_ref());
             let fsid = published.or(facts.ledger.fsid.as_ref());
-            findings.extend(fsid.and_then(|id| resource.check_mounted_copy(id, &volume.device)));
+            findings.extend(
+                fsid.and_then(|id| mount_checks::check_mounted_copy(resource, id, &volume.device)),
+            );
         }
         findings
     }

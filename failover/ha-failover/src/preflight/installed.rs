@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use bounded_read::Limit;
 use nix::unistd::{AccessFlags, access};
 
-use crate::base::finding::{Code, Finding};
-use crate::base::human;
-use crate::model::facts::Conf;
-use crate::placement::{Fence, Resource, listed};
+use ha_core::finding::{Code, Finding};
+use ha_core::human;
+use ha_core::model::facts::Conf;
+use ha_core::placement::{Resource, listed};
 
 pub(super) fn hooks(resource: &Resource) -> impl Iterator<Item = Finding> {
     resource.hooks.commands().filter_map(|(key, command)| {
@@ -83,30 +83,6 @@ fn fence_packages(program: &Path, debian: Option<u32>) -> Option<String> {
     } else {
         package
     })
-}
-
-impl Resource {
-    /// The password files, keys and certificates that it names.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn credentials(&self) -> Vec<PathBuf> {
-        let mut paths = Vec::new();
-        if let Fence::Agent { nodes, .. } = &self.fence {
-            paths.extend(
-                nodes
-                    .values()
-                    .flat_map(|device| device.secret_files.values()),
-            );
-        }
-        if let Some(a) = &self.automatic {
-            paths.extend(
-                [&a.ca, &a.certificate, &a.key, &a.password_file]
-                    .into_iter()
-                    .flatten(),
-            );
-        }
-        paths.into_iter().cloned().collect()
-    }
 }
 
 pub(super) fn credentials(resource: &Resource) -> impl Iterator<Item = Finding> {

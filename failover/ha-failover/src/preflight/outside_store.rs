@@ -6,14 +6,13 @@ use ha_container::{MountEntry, OutsideMount, Usage, outside_mounts};
 use node_ops::shown;
 
 use super::{bounded, cache};
-use crate::base::error::chain;
-use crate::base::finding::{Code, Finding};
-use crate::model::facts::Facts;
-use crate::placement::Resource;
+use ha_core::error::chain;
+use ha_core::finding::{Code, Finding};
+use ha_core::model::facts::Facts;
+use ha_core::placement::Resource;
 
 /// Returns an error for each of a container's `mounts` that `resource` does not accept: a writable one whose data is not
 /// in the store that is mounted at `store`, not on a network file system, and not declared as [`Resource::node_local`].
-#[doc(hidden)]
 #[must_use]
 pub fn mounts_outside_store(
     container: &str,

@@ -9,15 +9,15 @@ use drbd_conf::{Config, NodeView};
 use node_ops::links::Link;
 
 use super::{installed, outside_store};
-use crate::base::finding::{Code, Finding, Severity};
 use crate::control::agent;
 use crate::control::cluster::Cluster;
 use crate::control::peer::session::Session;
 use crate::control::peer::ssh::Ssh;
-use crate::model::automatic::check_settings;
-use crate::model::facts::Conf;
-use crate::model::readiness;
-use crate::placement::{Placement, Resource};
+use ha_core::finding::{Code, Finding, Severity};
+use ha_core::model::automatic::check_settings;
+use ha_core::model::readiness;
+use ha_core::placement::{Placement, Resource};
+use ha_node::node::mount_checks;
 
 /// The longest time for which a changed health check is tried.
 const TRIAL: Duration = Duration::from_secs(10);
@@ -109,7 +109,8 @@ impl<'a> Proposal<'a> {
             let Some(node) = resource.spelled(host.name) else {
                 continue;
             };
-            let conf = Conf::preview(self.config, Path::new("drbd.conf"), resource, node);
+            let conf =
+                ha_node::node::preview_conf(self.config, Path::new("drbd.conf"), resource, node);
             all.extend(readiness::drbd_conf(&conf, resource, node));
             all.extend(readiness::addresses(&conf, resource, node));
             all.extend(check_settings(&conf, resource, node));
@@ -142,7 +143,7 @@ impl<'a> Proposal<'a> {
             all.extend(installed::fence_programs(resource));
             all.extend(resource.fence.not_by_power());
             all.extend(installed::credentials(resource));
-            all.extend(resource.check_mount_options());
+            all.extend(mount_checks::check_mount_options(resource));
             if self.disks {
                 all.extend(installed::disks(&conf, resource));
             }
@@ -199,7 +200,7 @@ impl<'a> Proposal<'a> {
         let Some((running, node)) = running.zip(resource.spelled(host.name)) else {
             return Vec::new();
         };
-        let conf = Conf::preview(self.config, Path::new("drbd.conf"), resource, node);
+        let conf = ha_node::node::preview_conf(self.config, Path::new("drbd.conf"), resource, node);
         let missing = installed::disks(&conf, resource);
         let id = running.node_id;
         let mut all = Vec::from_iter(self.node_id(name, id.map(|id| id.0), host));
@@ -461,7 +462,7 @@ fn new_mounts_outside_store(was: &Resource, now: &Resource) -> Vec<Finding> {
 /// Tries the changed `ssh` entries of the peers.
 fn logins(was: &Resource, now: &Resource, here: &str) -> Vec<Finding> {
     let here = now.spelled(here);
-    let finding = |(node, entry): (&String, &crate::placement::Node)| {
+    let finding = |(node, entry): (&String, &ha_core::placement::Node)| {
         let (old, new) = (was.nodes.get(node)?.ssh.as_ref()?, entry.ssh.as_ref()?);
         if old == new || here.is_none_or(|here| here == node) {
             return None;

@@ -12,14 +12,14 @@ use lxc_rs::{ConfigFile, Container, IdMap, LxcPath, Outcome, StartOptions};
 
 use super::cache::{self, Entry};
 use super::report::{Reports, Subject, is_active};
-use crate::base::error::{Result, chain};
-use crate::base::finding::{Code, Finding};
-use crate::base::runtime;
 use crate::control::cluster::Cluster;
-use crate::model::preflight::{Published, Requirements, Reuse};
-use crate::model::readiness::Blocks;
-use crate::placement::Resource;
-use crate::state::lock::Lock;
+use ha_core::error::{Result, chain};
+use ha_core::finding::{Code, Finding};
+use ha_core::model::preflight::{Published, Requirements, Reuse};
+use ha_core::model::readiness::Blocks;
+use ha_core::placement::Resource;
+use ha_core::runtime;
+use ha_node::state::lock::Lock;
 
 /// Seconds until a passed rehearsal is repeated, and a failed one.
 const PASS_LASTS: u64 = 3600;
@@ -109,7 +109,7 @@ pub fn rehearse(cluster: &Cluster) -> Result<()> {
         {
             cluster
                 .guard
-                .begin(crate::base::child::MAIN, "rehearse", DEADLINE * 60);
+                .begin(ha_node::child::MAIN, "rehearse", DEADLINE * 60);
             rehearsal.run();
         }
     }
@@ -171,7 +171,7 @@ impl<'a> Rehearsal<'a> {
     /// Returns `None` if another rehearsal is running, or this one could not be set up.
     fn run(&self) -> Option<Entry> {
         let lock = cache::path("rehearsal");
-        crate::base::files::make_dirs(&lock).ok()?;
+        ha_core::files::make_dirs(&lock).ok()?;
         let _lock = Lock::take(&lock, "rehearse").ok()?;
         let mut findings = Vec::new();
         for (settings, container) in &self.profiles {
@@ -220,7 +220,7 @@ fn profile(usage: &Usage) -> Vec<(String, String)> {
 /// Returns why the start failed. One that times out proves nothing.
 fn start_empty(settings: &[(String, String)], mount: &Path) -> std::io::Result<Option<String>> {
     // Beside the runtime directory, which a container's mapped root may not enter.
-    let lxcpath = runtime::resolve(runtime_path!("rehearsal"));
+    let lxcpath = runtime::resolve("/run/ha-failover/rehearsal");
     let lxcpath = lxcpath
         .parent()
         .unwrap_or(&lxcpath)

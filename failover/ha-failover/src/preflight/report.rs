@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::finding::Finding;
-use crate::model::facts::{Facts, Role};
-use crate::model::readiness::Blocks;
-use crate::placement::Resource;
+use ha_core::finding::Finding;
+use ha_core::model::facts::{Facts, Role};
+use ha_core::model::readiness::Blocks;
+use ha_core::placement::Resource;
 
 /// The preflight result for one resource on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

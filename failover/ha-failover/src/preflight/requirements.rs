@@ -10,10 +10,10 @@ use lxc_rs::ConfigFile;
 
 use super::report::Subject;
 use super::{authentication, bounded, cache};
-use crate::base::files::read_json;
 use crate::control::cluster::Cluster;
-use crate::model::preflight::{Published, Requirements, Setting};
-use crate::placement::Resource;
+use ha_core::files::read_json;
+use ha_core::model::preflight::{Published, Requirements, Setting};
+use ha_core::placement::Resource;
 
 const FILE: &str = "requirements.json";
 
@@ -28,18 +28,14 @@ const MOUNT_OPTIONS: [&str; 6] = [
 ];
 
 /// Reads the requirements of the resources whose store is mounted here and responds.
-pub(crate) fn publish(cluster: &Cluster, subjects: &[Subject<'_>]) -> Published {
-    // A simulated container has no configuration file.
-    if cluster.is_simulated() {
-        return Published::new();
-    }
+pub(crate) fn read_on_host(subjects: &[Subject<'_>]) -> Published {
     let readable = subjects.iter().filter_map(|&(resource, facts)| {
         // The UUID is unknown while I/O is suspended.
         let fsid = facts.mount.store.as_ref()?.fsid.clone()?;
         let stopped = facts.containers.iter().filter(|(_, it)| it.kept_stopped);
         let needs = Requirements {
             kept_stopped: stopped.map(|(name, _)| name.clone()).collect(),
-            with_uplink: crate::node::probe::bridges_with_uplink(),
+            with_uplink: ha_node::node::probe::bridges_with_uplink(),
             fsid: Some(fsid),
             authentication: authentication::checksums(facts),
             ..Requirements::default()
@@ -174,43 +170,40 @@ fn settings(config: &ConfigFile, mount: &Path) -> Vec<Setting> {
     // A path that is not UTF-8 cannot be sent, and stays unchecked.
     let public = lines
         .iter()
-        .filter_map(|(key, value)| Setting::public(key, value.to_str()?));
+        .filter_map(|(key, value)| public_setting(key, value.to_str()?));
     public.collect()
 }
 
-impl Setting {
-    /// The part of an item that the checks need; `None` if there is none.
-    pub(super) fn public(key: &str, value: &str) -> Option<Self> {
-        let value = match key {
-            _ if value.is_empty() => String::new(),
-            _ if key.starts_with("lxc.environment") => "NAME=value".to_owned(),
-            "lxc.init.cmd" | "lxc.execute.cmd" => return None,
-            "lxc.mount.entry" => {
-                let mut entry = MountEntry::parse(value.as_bytes())?;
-                entry
-                    .source
-                    .to_str()
-                    .filter(|s| !s.contains('@') || !s.contains("//"))?;
-                entry
-                    .options
-                    .retain(|option| MOUNT_OPTIONS.iter().any(|known| option == known));
-                entry.options.push("defaults".into());
-                entry.to_line().into_string().ok()?
-            }
-            _ if is_command(key) => {
-                let program = command_words(value.as_bytes())
-                    .into_iter()
-                    .next()?
-                    .into_string()
-                    .ok();
-                program
-                    .filter(|word| word.starts_with('/') && !word.contains(char::is_whitespace))?
-            }
-            _ => value.to_owned(),
-        };
-        let key = key.to_owned();
-        Some(Setting { key, value })
-    }
+/// The part of an item that the checks need; `None` if there is none.
+pub(super) fn public_setting(key: &str, value: &str) -> Option<Setting> {
+    let value = match key {
+        _ if value.is_empty() => String::new(),
+        _ if key.starts_with("lxc.environment") => "NAME=value".to_owned(),
+        "lxc.init.cmd" | "lxc.execute.cmd" => return None,
+        "lxc.mount.entry" => {
+            let mut entry = MountEntry::parse(value.as_bytes())?;
+            entry
+                .source
+                .to_str()
+                .filter(|s| !s.contains('@') || !s.contains("//"))?;
+            entry
+                .options
+                .retain(|option| MOUNT_OPTIONS.iter().any(|known| option == known));
+            entry.options.push("defaults".into());
+            entry.to_line().into_string().ok()?
+        }
+        _ if is_command(key) => {
+            let program = command_words(value.as_bytes())
+                .into_iter()
+                .next()?
+                .into_string()
+                .ok();
+            program.filter(|word| word.starts_with('/') && !word.contains(char::is_whitespace))?
+        }
+        _ => value.to_owned(),
+    };
+    let key = key.to_owned();
+    Some(Setting { key, value })
 }
 
 /// Whether `path` is below one of the canonical `mounts`, even through a link that dangles while

@@ -5,17 +5,17 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::{exposure, watchdog};
-use crate::base::error::Result;
-use crate::base::finding::{Code, Finding};
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
-use crate::model::facts::{Drbd, Facts};
-use crate::model::plan::settle;
-use crate::model::readiness;
-use crate::placement::{Fence, Resource};
-use crate::planner::placement_findings;
-use crate::preflight::{self, Published, Reuse, installed};
+use crate::preflight::{Published, Reuse, installed};
 use crate::status::{Answers, status, subjects};
+use ha_core::error::Result;
+use ha_core::finding::{Code, Finding};
+use ha_core::model::facts::{Drbd, Facts};
+use ha_core::model::plan::settle;
+use ha_core::model::readiness;
+use ha_core::placement::{Fence, Resource};
+use ha_core::planner::placement_findings;
 
 /// The result of checking one resource's placement against this host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ pub fn check(cluster: &Cluster, others: bool) -> Result<Vec<Checked>> {
     if others {
         answers = Answers::with_preflight(cluster, None, &here, &agents, Reuse::Nothing);
     } else {
-        alone = preflight::check(
+        alone = cluster.machine.preflight(
             cluster,
             &subjects(&here),
             &agents,
@@ -158,7 +158,7 @@ fn against(facts: &Facts, resource: &Resource, watchdog: &[watchdog::Other]) -> 
         .filter(|name| !placed(name) && stopped(name))
     {
         findings.push(Finding::new(
-            crate::base::finding::Severity::Warning,
+            ha_core::finding::Severity::Warning,
             Code::ContainerNotPlaced,
             format!("container {name}"),
             format!(
@@ -192,10 +192,10 @@ mod tests {
     use std::rc::Rc;
 
     use super::*;
-    use crate::exec::world::World;
-    use crate::model::facts::BackingDisk;
-    use crate::placement::Placement;
     use crate::sim::{Model, SimWorld};
+    use ha_core::exec::world::World;
+    use ha_core::model::facts::BackingDisk;
+    use ha_core::placement::Placement;
 
     const PLACEMENT: &str = include_str!("../../examples/placement.toml");
 

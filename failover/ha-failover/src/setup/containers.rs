@@ -10,10 +10,10 @@ use ha_container::{Role, Usage};
 use lxc_rs::{Container, LxcPath, State};
 
 use super::quoting::quoted;
-use crate::base::duration;
-use crate::node::containers::static_addresses;
-use crate::node::holders::age;
-use crate::placement::{Address, listed};
+use ha_core::duration;
+use ha_core::placement::{Address, listed};
+use ha_node::node::containers::static_addresses;
+use ha_node::node::holders::age;
 
 /// The cgroup limits that are commonly set on a running container, with their defaults.
 const CGROUP_LIMITS: [(&str, &str); 6] = [
@@ -136,15 +136,16 @@ impl Containers {
                     duration::show(container.delay)
                 )?;
             }
-            let addresses = container
-                .addresses
-                .iter()
-                .map(|Address { ip, mac, bridge }| {
+            let addresses = container.addresses.iter().map(
+                |Address {
+                     ip, mac, bridge, ..
+                 }| {
                     format!(
                         "{{ ip = \"{ip}\", mac = \"{mac}\", bridge = {} }}",
                         quoted(bridge)
                     )
-                });
+                },
+            );
             let addresses = Vec::from_iter(addresses);
             if !addresses.is_empty() && (container.running.is_some() || !any_runs) {
                 writeln!(text, "address = [{}]", addresses.join(", "))?;

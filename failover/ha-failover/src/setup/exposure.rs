@@ -4,10 +4,10 @@ use confined_fs::Dir;
 use ha_container::{Usage, exposure};
 use node_ops::shown;
 
-use crate::base::error::chain;
-use crate::base::finding::{Code, Finding};
-use crate::model::facts::Facts;
-use crate::placement::Resource;
+use ha_core::error::chain;
+use ha_core::finding::{Code, Finding};
+use ha_core::model::facts::Facts;
+use ha_core::placement::Resource;
 
 /// Of more device nodes, only the number is given.
 const NAMED: usize = 5;

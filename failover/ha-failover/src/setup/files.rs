@@ -14,11 +14,11 @@ use serde_json::Value;
 
 use super::check::{Checked, check};
 use super::redact::Format;
-use crate::base::error::{Error, ErrorKind, Result};
 use crate::control::cluster::Cluster;
 use crate::control::peer::protocol::PeerRequest;
-use crate::secret::Withheld;
 use crate::status::status;
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::secret::Withheld;
 
 /// Files, and directories with the files in them, below the root.
 const PLACES: [&str; 13] = [

@@ -11,8 +11,8 @@ use drbd_nl::{Drbd, Role};
 use lxc_rs::{Rootfs, layout};
 use node_ops::mounts::Mount;
 
-use crate::base::error::{Error, ErrorKind, Result};
 use crate::control::peer::Ssh;
+use ha_core::error::{Error, ErrorKind, Result};
 
 /// The block devices of DRBD (`DRBD_MAJOR`, major.h).
 const DRBD_MAJOR: u32 = 147;

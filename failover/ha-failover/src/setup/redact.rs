@@ -20,7 +20,7 @@ mod tests;
 
 use std::path::Path;
 
-use crate::secret::Withheld;
+use ha_core::secret::Withheld;
 use masker::Masker;
 
 /// Masks everything in a configuration file that is not known to be harmless, including comments.

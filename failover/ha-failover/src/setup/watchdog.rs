@@ -7,8 +7,8 @@ use std::path::Path;
 use node_ops::holders::Holder;
 use node_ops::watchdog;
 
-use crate::base::finding::{Code, Finding, Severity};
-use crate::placement::{Resource, Watchdog};
+use ha_core::finding::{Code, Finding, Severity};
+use ha_core::placement::{Resource, Watchdog};
 
 /// Another program that has a watchdog, and how it lets it go.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,8 +98,8 @@ pub(super) fn findings(resource: &Resource, node: &str, others: &[Other]) -> Vec
         let finding = Finding::error(Code::WatchdogHeld, node, evidence, &other.remedy);
         let severity = match wanted? {
             Watchdog::Required => Severity::Error,
-            Watchdog::Automatic => Severity::Warning,
             Watchdog::Off => return None,
+            _ => Severity::Warning,
         };
         Some(Finding {
             severity,

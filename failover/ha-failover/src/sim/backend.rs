@@ -6,20 +6,25 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::Model;
-use crate::base::done::{Done, Failure, FailureKind};
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::control::backend::{Backend, Conditions, LockGuard, Simulation};
-use crate::exec::journal::{Entry, Record};
-use crate::exec::world::World;
-use crate::model::action::Action;
-use crate::model::evidence::{FenceEvidence, Fencer, Power};
-use crate::model::facts::{Facts, Role};
-use crate::model::plan::Plan;
-use crate::model::request::{Armed, Request};
-use crate::placement::Resource;
-use crate::state::ledger::Ledger;
-use crate::state::lock::Working;
-use crate::state::maintenance::Maintenance;
+use crate::control::backend::{Backend, Controllers, LockGuard};
+use crate::control::{agent::Health, cluster::Cluster, machine::Machine};
+use crate::preflight::{Report, Reports, Subject};
+use ha_core::done::{Done, Failure, FailureKind};
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::exec::journal::HistoryEntry;
+use ha_core::exec::journal::{Entry, Record};
+use ha_core::exec::world::World;
+use ha_core::finding::Finding;
+use ha_core::model::action::Action;
+use ha_core::model::evidence::{FenceEvidence, Fencer, Power};
+use ha_core::model::facts::{Facts, OpenOperation, Role};
+use ha_core::model::plan::Plan;
+use ha_core::model::preflight::{Published, Reuse};
+use ha_core::model::records::ledger::Ledger;
+use ha_core::model::records::lock::Working;
+use ha_core::model::records::maintenance::Maintenance;
+use ha_core::model::request::{Armed, Request};
+use ha_core::placement::Resource;
 
 /// How often a node that waits for its peer checks the model.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -89,45 +94,6 @@ impl Machines {
     }
 }
 
-impl Simulation for Machines {
-    fn backend(
-        &self,
-        node: &str,
-        resource: &Resource,
-        cancelled: &Arc<AtomicBool>,
-    ) -> Result<Box<dyn Backend>> {
-        resource.has(node)?;
-        Ok(Box::new(SimulatedNode {
-            name: node.to_owned(),
-            resource: resource.clone(),
-            store: Arc::clone(self.store(&resource.name)?),
-            maintenance: Arc::clone(&self.maintenance),
-            cancelled: Arc::clone(cancelled),
-        }))
-    }
-
-    fn conditions(&self, node: &str) -> Conditions {
-        lock(&self.conditions)
-            .get(node)
-            .cloned()
-            .unwrap_or_default()
-    }
-
-    fn set_maintenance(&self, node: &str, reason: Option<&str>) {
-        let mut nodes = lock(&self.maintenance);
-        match reason {
-            Some(reason) => nodes.insert(
-                node.to_owned(),
-                Maintenance {
-                    reason: reason.to_owned(),
-                    since: crate::base::clock::wall_clock(),
-                },
-            ),
-            None => nodes.remove(node),
-        };
-    }
-}
-
 impl Fencer for Machines {
     fn status(&mut self, node: &str) -> Result<Power> {
         Ok(if self.is_powered(node) {
@@ -147,6 +113,7 @@ impl Fencer for Machines {
     }
 }
 
+#[derive(Clone)]
 struct SimulatedNode {
     name: String,
     resource: Resource,
@@ -177,10 +144,10 @@ impl SimulatedNode {
             .any(|f| f.node == self.name && f.step == action.name());
         match action {
             _ if fails || self.interrupted() => false,
-            Action::AwaitPeerSecondary { node } => {
+            Action::AwaitPeerSecondary { node, .. } => {
                 model.connected(&self.name, node) && model.nodes[node].role == Role::Primary
             }
-            Action::AwaitPeerPrimary { node } => {
+            Action::AwaitPeerPrimary { node, .. } => {
                 store.promoted.is_none() && store.locks.contains_key(node)
             }
             _ => false,
@@ -222,7 +189,7 @@ impl World for SimulatedNode {
             .step(&self.name, action, evidence, self.interrupted());
         match (action, &result) {
             (Action::Promote, Ok(_)) => store.promoted = Some(self.name.clone()),
-            (Action::AwaitPeerPrimary { node }, Err(e))
+            (Action::AwaitPeerPrimary { node, .. }, Err(e))
                 if e.kind == FailureKind::Pending && store.promoted.as_ref() == Some(node) =>
             {
                 return Ok(Done::now());
@@ -262,6 +229,14 @@ impl World for SimulatedNode {
 }
 
 impl Backend for SimulatedNode {
+    fn facts(&mut self) -> Result<Facts> {
+        World::facts(self)
+    }
+
+    fn operation(&self, _: Option<&OpenOperation>) -> Box<dyn World + '_> {
+        Box::new(self.clone())
+    }
+
     fn resource(&self) -> &Resource {
         &self.resource
     }
@@ -320,7 +295,7 @@ impl Backend for SimulatedNode {
         lock(&self.store).model.apart(&self.name)
     }
 
-    fn drbd(&self) -> Option<crate::model::facts::Drbd> {
+    fn drbd(&self) -> Option<ha_core::model::facts::Drbd> {
         lock(&self.store).model.drbd(&self.name)
     }
 
@@ -338,5 +313,98 @@ struct SimulatedLock {
 impl Drop for SimulatedLock {
     fn drop(&mut self) {
         lock(&self.store).locks.remove(&self.node);
+    }
+}
+
+/// What a simulated node shows apart from its replicas.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Conditions {
+    pub(crate) controllers: Controllers,
+    /// What its preflight checks find.
+    pub(crate) preflight: Vec<Finding>,
+}
+
+impl Machines {
+    fn conditions(&self, node: &str) -> Conditions {
+        lock(&self.conditions)
+            .get(node)
+            .cloned()
+            .unwrap_or_default()
+    }
+}
+
+/// A simulated node has no agent, no files and no configuration of its containers.
+impl Machine for Machines {
+    fn backends(&self, cluster: &Cluster, resources: &[&str]) -> Result<Vec<Box<dyn Backend>>> {
+        let open = |name: &&str| {
+            let resource = cluster.placement.resource(name)?;
+            resource.has(&cluster.name)?;
+            Ok(Box::new(SimulatedNode {
+                name: cluster.name.clone(),
+                resource: resource.clone(),
+                store: Arc::clone(self.store(name)?),
+                maintenance: Arc::clone(&self.maintenance),
+                cancelled: Arc::clone(cluster.interrupted()),
+            }) as _)
+        };
+        resources.iter().map(open).collect()
+    }
+
+    fn require_host(&self, what: &str) -> Result<()> {
+        let message = format!("{what} is not available on a simulated cluster");
+        Err(Error::new(ErrorKind::Usage, message).remedy("test it on real nodes"))
+    }
+
+    fn set_maintenance(&self, cluster: &Cluster, reason: Option<&str>) -> Result<()> {
+        let mut nodes = lock(&self.maintenance);
+        match reason {
+            Some(reason) => nodes.insert(cluster.name.clone(), Maintenance::since_now(reason)),
+            None => nodes.remove(&cluster.name),
+        };
+        Ok(())
+    }
+
+    fn can_record(&self, _: &Cluster, _: &str) -> Result<()> {
+        Ok(())
+    }
+
+    fn controllers(&self, cluster: &Cluster, _: &Resource, _: bool) -> Controllers {
+        self.conditions(&cluster.name).controllers
+    }
+
+    fn agents(&self, _: &Cluster) -> BTreeMap<String, Health> {
+        BTreeMap::new()
+    }
+
+    fn history(&self, _: &Cluster, _: &str) -> Vec<HistoryEntry> {
+        Vec::new()
+    }
+
+    fn requirements(&self, _: &[Subject<'_>]) -> Published {
+        Published::new()
+    }
+
+    fn handover_obstacles(&self, cluster: &Cluster, _: Subject<'_>) -> Vec<Finding> {
+        self.conditions(&cluster.name).preflight
+    }
+
+    fn preflight(
+        &self,
+        cluster: &Cluster,
+        subjects: &[Subject<'_>],
+        _: &BTreeMap<String, Health>,
+        _: &Published,
+        _: Reuse,
+    ) -> Reports {
+        let report = Report {
+            findings: self.conditions(&cluster.name).preflight,
+            ..Report::default()
+        };
+        let names = subjects.iter().map(|(resource, _)| resource.name.clone());
+        // Without a finding there is no report, because nothing was checked.
+        names
+            .filter(|_| !report.findings.is_empty())
+            .map(|name| (name, report.clone()))
+            .collect()
     }
 }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::{io, thread};
 
 use super::backend::{Machines, lock};
-use crate::base::error::{Error, ErrorKind, Result};
 use crate::control::cluster::Cluster;
 use crate::control::peer::transport::{Line, Peer};
 use crate::operate;
-use crate::placement::Placement;
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::placement::Placement;
 
 /// An in-memory cluster on which the real [`operate`] functions run, without root.
 ///
@@ -91,16 +91,12 @@ impl Simulator {
                 simulator: simulator.clone(),
                 node: node.to_owned(),
             });
-        cluster.simulation = Some(Arc::new(self.machines.clone()));
+        cluster.machine = Arc::new(self.machines.clone());
         Ok(cluster)
     }
 
     #[cfg(test)]
-    pub(crate) fn set_conditions(
-        &self,
-        node: &str,
-        conditions: crate::control::backend::Conditions,
-    ) {
+    pub(crate) fn set_conditions(&self, node: &str, conditions: super::backend::Conditions) {
         lock(&self.machines.conditions).insert(node.to_owned(), conditions);
     }
 

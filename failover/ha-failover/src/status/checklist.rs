@@ -1,9 +1,9 @@
 //! A node's preflight results as a checklist.
 
 use super::view::View;
-use crate::base::finding::Code;
-pub use crate::model::readiness::CheckKind;
-use crate::model::readiness::Rule;
+use ha_core::finding::Code;
+pub use ha_core::model::readiness::CheckKind;
+use ha_core::model::readiness::Rule;
 
 /// One preflight check on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,6 @@ pub enum CheckResult {
 
 impl View {
     /// The result of each preflight check; empty if the node has reported none.
-    #[doc(hidden)]
     #[must_use]
     pub fn checklist(&self) -> Vec<Check> {
         let Some(report) = &self.preflight else {

@@ -12,21 +12,20 @@ use super::problem::{Problem, ProblemKind};
 use super::verdict::suspended_summary;
 use super::verdict::{Verdict, VerdictKind, rank};
 use super::view::{NodeState, Space, View};
-use crate::base::exit;
-use crate::base::finding::{Code, Finding, Refusal, Severity};
-use crate::base::remedy::{Advice, Subcommand as Run, advice};
-use crate::model::evidence::Power;
-use crate::model::facts::{Drbd, Facts, Link, Role};
-use crate::model::readiness::Blocks;
-use crate::model::request::{BEGINS_TO_SERVE, Request, Takeover};
-use crate::placement::{Resource, differences};
-use crate::planner::plan;
 use crate::preflight::Report;
+use ha_core::exit;
+use ha_core::finding::{Code, Finding, Refusal, Severity};
+use ha_core::model::evidence::Power;
+use ha_core::model::facts::{Drbd, Facts, Link, Role};
+use ha_core::model::readiness::Blocks;
+use ha_core::model::request::{BEGINS_TO_SERVE, Request, Takeover};
+use ha_core::placement::{Resource, differences};
+use ha_core::planner::plan;
+use ha_core::remedy::{Advice, Subcommand as Run, advice};
 
 impl Overview {
     /// Combines recorded statuses, the first of which is the observing node's.
     /// A node without a status counts as unreachable.
-    #[doc(hidden)]
     #[must_use]
     pub fn of(resource: &Resource, statuses: &[Status]) -> Self {
         let mut reports: Vec<_> = statuses
@@ -232,7 +231,6 @@ fn describe(finding: &Finding, facts: &Facts) -> Advice {
 /// Lists why a node cannot become active now; `None` if it can.
 ///
 /// A connected node is checked for a switchover, a disconnected one for a failover after fencing.
-#[doc(hidden)]
 #[must_use]
 pub fn why_not(facts: &Facts, resource: &Resource) -> Option<Refusal> {
     let drbd = facts.drbd.as_ref();
@@ -244,16 +242,11 @@ pub fn why_not(facts: &Facts, resource: &Resource) -> Option<Refusal> {
     // With an active node it is a switchover, whatever the state of the remaining nodes.
     let has_active = drbd.is_none_or(|d| d.role == Role::Primary || d.primary_peer().is_some());
     let request = if has_active || disconnected.is_empty() {
-        Request::Handover {
-            peer_placement: None,
-            power,
-            rolls_back: false,
-        }
+        Request::handover_with_power(None, power)
     } else {
-        Request::Takeover(Takeover {
-            power,
-            ..Takeover::default()
-        })
+        let mut takeover = Takeover::default();
+        takeover.power = power;
+        takeover.into()
     };
     let mut refusal = plan(facts, resource, &request).err()?;
     // Differences refuse a switchover, but no failover.

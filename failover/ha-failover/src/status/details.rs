@@ -5,9 +5,9 @@ use std::fmt;
 use super::judge::{in_progress, interrupted};
 use super::local::Status;
 use super::overview::Overview;
-use crate::base::exit;
-use crate::base::human;
-use crate::model::facts::{Disk, Drbd, Link};
+use ha_core::exit;
+use ha_core::human;
+use ha_core::model::facts::{Disk, Drbd, Link};
 
 /// The verdict, followed by the facts.
 impl fmt::Display for Status {

@@ -6,9 +6,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::control::cluster::Cluster;
-use crate::exec::journal::{HistoryEntry, Journal, history};
-use crate::model::action::AWAITS_TAKER;
-use crate::state::ledger::StateDir;
+use ha_core::exec::journal::HistoryEntry;
+use ha_core::model::action::AWAITS_TAKER;
 
 /// How many failovers are listed.
 const LISTED: usize = 10;
@@ -119,12 +118,7 @@ impl Transition {
 
 /// This node's latest transitions; none if its journal is unreadable, which the status reports.
 pub(super) fn transitions(cluster: &Cluster, resource: &str) -> Vec<Transition> {
-    if cluster.is_simulated() {
-        return Vec::new();
-    }
-    let state = StateDir::at(&cluster.placement().local.state_dir, resource);
-    let journal = Journal::in_dir(state.path()).read().unwrap_or_default();
-    Transition::recent(cluster.name(), &history(&journal.records))
+    Transition::recent(cluster.name(), &cluster.machine.history(cluster, resource))
 }
 
 /// Pairs the transitions of all nodes. The newest failover comes first.

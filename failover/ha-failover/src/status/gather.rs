@@ -3,12 +3,11 @@
 use std::path::Path;
 
 use super::local::Status;
-use crate::base::error::{Error, ErrorKind, Result};
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
-use crate::model::facts::Facts;
-use crate::placement::{Placement, Resource};
-use crate::preflight::{self, Reuse, Subject};
+use crate::preflight::{Reuse, Subject};
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::placement::{Placement, Resource};
 
 /// Reads the status of this node's resources, or of `only` one. Changes nothing.
 ///
@@ -26,13 +25,14 @@ pub fn status(cluster: &Cluster, only: Option<&str>) -> Result<Vec<Status>> {
 /// # Errors
 ///
 /// Those of [`status`].
-#[doc(hidden)]
 pub fn with_warnings(cluster: &Cluster, only: Option<&str>) -> Result<Vec<Status>> {
     let mut all = status(cluster, only)?;
     let agents = Health::ask(cluster);
     let subjects = subjects(&all);
-    let published = preflight::publish(cluster, &subjects);
-    let reports = preflight::check(cluster, &subjects, &agents, &published, Reuse::Recent);
+    let published = cluster.machine.requirements(&subjects);
+    let reports = cluster
+        .machine
+        .preflight(cluster, &subjects, &agents, &published, Reuse::Recent);
     for one in &mut all {
         one.warn(agents.get(&one.resource.name));
         one.set_preflight(reports.get(&one.resource.name));
@@ -57,24 +57,6 @@ pub(crate) fn look(cluster: &Cluster, only: Option<&str>, holders: bool) -> Resu
         Ok(Status::during(resource, facts, working))
     });
     seen.collect()
-}
-
-impl Facts {
-    /// Checks that root gathered these facts; other users can read almost nothing.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::Permission`], naming the command.
-    #[doc(hidden)]
-    pub fn as_root(&self, command: &str) -> Result<()> {
-        if self.privileged {
-            return Ok(());
-        }
-        Err(Error::new(
-            ErrorKind::Permission,
-            format!("`{command}` must run as root"),
-        ))
-    }
 }
 
 /// The resources to examine: the named one, or all that this node has.

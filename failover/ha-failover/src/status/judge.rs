@@ -8,16 +8,16 @@ use std::path::Path;
 use super::problem::{Problem, replication_problems};
 use super::verdict::suspended_summary;
 use super::verdict::{Verdict, VerdictKind};
-use crate::base::exit;
-use crate::base::finding::Code;
-use crate::base::remedy::{Advice, Remedy, Subcommand as Run, advice};
-use crate::model::facts::{
+use ha_core::exit;
+use ha_core::finding::Code;
+use ha_core::model::facts::{
     BackingDisk, ContainerFacts, ContainerState, Disk, Drbd, Facts, OpenOperation, PeerFacts,
     Replication, Role, StepOutcome,
 };
-use crate::model::replica::{Behind, Doubt, Standing};
-use crate::placement::{Resource, listed};
-use crate::state::lock::Working;
+use ha_core::model::records::lock::Working;
+use ha_core::model::replica::{Behind, Doubt, Standing};
+use ha_core::placement::{Resource, listed};
+use ha_core::remedy::{Advice, Remedy, Subcommand as Run, advice};
 
 const NONE_CURRENT: &str = "No disk is UpToDate, so no node can start it. If that persists, see \
     \"All replicas can be Outdated\" in docs/introduction/limits.md.";
@@ -111,13 +111,6 @@ pub(super) fn in_progress(working: &Working, node: &str) -> String {
         "`failover {}` is running on {node} (process {})",
         working.command, working.pid
     )
-}
-
-impl Working {
-    /// Whether this command is running the operation, which is then not interrupted.
-    pub(super) fn runs(&self, operation: &OpenOperation) -> bool {
-        operation.pid.to_string() == self.pid
-    }
 }
 
 struct Judge<'a> {
@@ -453,7 +446,7 @@ impl Judge<'_> {
         self.store(&mut degraded);
         if let Some(record) = facts.store.as_ref().filter(|r| r.owner == here) {
             let ours = self.resource.canonical();
-            let differ = crate::placement::differences(&ours, &record.placement);
+            let differ = ha_core::placement::differences(&ours, &record.placement);
             if !differ.is_empty() {
                 let text = advice!(
                     "{name} was last started with a different placement ({}): run {} or {}, or repeat an interrupted command",
@@ -509,7 +502,7 @@ impl Judge<'_> {
             return (!drbd.lacks_quorum()).then_some(text);
         }
         let (name, here, peer) = (self.name, self.here, one_of(&self.disconnected(drbd)));
-        if self.resource.engine() == Some(crate::placement::EngineKind::Etcd) {
+        if self.resource.engine() == Some(ha_core::placement::EngineKind::Etcd) {
             return Some(format!(
                 "I/O resumes when DRBD reconnects to {peer}, or when failover-agent has recorded the loss in etcd; until then the agent keeps the containers off the network, or stops them. If `failover-agent status` shows that neither can happen, `failover takeover {name}` on {here} says how to continue"
             ));

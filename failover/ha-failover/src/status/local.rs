@@ -6,12 +6,12 @@ use super::judge::judge;
 use super::problem::Problem;
 use super::verdict::{Verdict, VerdictKind, rank};
 use super::warnings::warnings;
-use crate::base::remedy::Remedy;
 use crate::control::agent::Health;
-use crate::model::facts::{ContainerFacts, Facts, Role};
-use crate::placement::Resource;
 use crate::preflight::Report;
-use crate::state::lock::Working;
+use ha_core::model::facts::{ContainerFacts, Facts, Role};
+use ha_core::model::records::lock::Working;
+use ha_core::placement::Resource;
+use ha_core::remedy::Remedy;
 
 /// One node's facts about a resource, and its verdict.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,7 +33,6 @@ pub struct Status {
 
 impl Status {
     /// Derives the status from recorded facts, without accessing the system.
-    #[doc(hidden)]
     #[must_use]
     pub fn of(resource: &Resource, facts: Facts) -> Self {
         Self::during(resource, facts, None)
@@ -55,7 +54,6 @@ impl Status {
     ///
     /// Programs that act on a verdict should not call this: a drill needs a disarmed agent, and a
     /// switchover does not free space.
-    #[doc(hidden)]
     pub fn warn(&mut self, agent: Option<&Health>) {
         let warnings = self.dangers(agent);
         self.verdict.degrade(warnings.clone());
@@ -153,7 +151,6 @@ pub struct StatusRecord {
 }
 
 /// The most severe verdict, by [`rank`].
-#[doc(hidden)]
 #[must_use]
 pub fn worst(all: &[Status]) -> Option<&Verdict> {
     let verdicts = all.iter().map(|s| &s.verdict);

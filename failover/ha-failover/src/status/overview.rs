@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::problem::{Problem, ProblemKind};
 use super::verdict::VerdictKind;
 use super::view::View;
-use crate::base::exit;
-use crate::base::exit_status::ExitStatus;
-use crate::base::human;
-use crate::base::remedy::Remedy;
+use ha_core::exit;
+use ha_core::exit_status::ExitStatus;
+use ha_core::human;
+use ha_core::remedy::Remedy;
 
 /// A node's entry is printed with its age from this many milliseconds on.
 const SHOW_AGE_MS: u64 = 5000;
@@ -139,7 +139,6 @@ impl Overview {
     }
 
     /// Adds a problem that does not interrupt the service.
-    #[doc(hidden)]
     pub fn degrade(&mut self, why: String) {
         self.degraded.push(why);
         if self.exit == exit::DONE {

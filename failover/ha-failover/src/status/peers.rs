@@ -14,12 +14,12 @@ use super::local::{Status, StatusRecord};
 use super::overview::Overview;
 use super::topology::Topology;
 use super::verdict::Verdict;
-use crate::base::error::Result;
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
 use crate::control::peer::Session;
-use crate::placement::Resource;
 use crate::preflight::{self, Report, Reports, Reuse};
+use ha_core::error::Result;
+use ha_core::placement::Resource;
 
 /// A peer that has not responded within this time counts as unreachable.
 const PEER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -61,7 +61,6 @@ fn survey_once(cluster: &Cluster, only: Option<&str>) -> Result<(Vec<Status>, Ve
 /// # Errors
 ///
 /// Errors of the other nodes are part of the result. [`ErrorKind::UnknownResource`](crate::ErrorKind::UnknownResource).
-#[doc(hidden)]
 pub fn everywhere(cluster: &Cluster, only: Option<&str>, here: &[Status]) -> Result<Vec<Overview>> {
     Answers::ask(cluster, only, here).beside(cluster, here)
 }
@@ -69,7 +68,6 @@ pub fn everywhere(cluster: &Cluster, only: Option<&str>, here: &[Status]) -> Res
 /// Asks `peer` over ssh why it could not take over automatically; `None` if it could. A peer that does not answer cannot.
 ///
 /// Reads nothing on this node, so it works while the store or the state directory hangs.
-#[doc(hidden)]
 #[must_use]
 pub fn peer_obstacle(cluster: &Cluster, resource: &Resource, peer: &str) -> Option<String> {
     let name = &resource.name;
@@ -86,7 +84,6 @@ pub fn peer_obstacle(cluster: &Cluster, resource: &Resource, peer: &str) -> Opti
 }
 
 /// The peers' responses, which can be combined with later statuses of this node.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Answers {
     peers: BTreeMap<String, Result<Answer>>,

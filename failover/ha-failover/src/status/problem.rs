@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::base::finding::{Code, Finding};
-use crate::base::human;
-use crate::base::remedy::{Advice, Remedy, Subcommand as Run, advice};
-use crate::model::facts::{Disk, Drbd, Replication, Role};
-use crate::model::readiness::{Blocks, Rule};
-use crate::placement::Resource;
+use ha_core::finding::{Code, Finding};
+use ha_core::human;
+use ha_core::model::facts::{Disk, Drbd, Replication, Role};
+use ha_core::model::readiness::{Blocks, Rule};
+use ha_core::placement::Resource;
+use ha_core::remedy::{Advice, Remedy, Subcommand as Run, advice};
 
 /// A problem of a resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,7 +115,6 @@ impl Problem {
     }
 
     /// An opaque key that stays the same while only the problem's progress or counters change.
-    #[doc(hidden)]
     #[must_use]
     pub fn identity(&self) -> String {
         if self.has_progress() {

@@ -12,13 +12,14 @@ use serde_json::json;
 use super::combine::{NodeReport, combine};
 use super::gather::resources_of;
 use super::*;
-use crate::base::exit;
 use crate::control::agent::Health;
-use crate::model::facts::{
+use ha_core::exit;
+use ha_core::model::facts::{
     BackingDisk, ConfProblem, ContainerFacts, ContainerState, Disk, Drbd, Facts, Link,
     OpenOperation, PeerFacts, PeerVolume, Replication, Role, StoreMount, VolumeFacts, WholeDisk,
 };
-use crate::placement::{Placement, Resource};
+use ha_core::placement::{Placement, Resource};
+use ha_node::state::lock;
 
 const PLACEMENT: &str = r#"
 version = 1
@@ -184,7 +185,7 @@ fn unusable_files_degrade_the_status_and_are_named_once() {
     let told = judged(&facts).degraded;
     assert_eq!(told.len(), 1, "once: {told:?}");
     let mut facts = serving_facts();
-    facts.ledger = crate::state::ledger::Ledger::default();
+    facts.ledger = ha_core::model::records::ledger::Ledger::default();
     facts.unseen = vec![
         serde_json::from_value(
             json!({"kind": "ledger", "why": "/x/ledger.json: not JSON", "remedy": null}),
@@ -302,16 +303,16 @@ fn running_command_is_not_reported_as_interrupted() {
 fn command_counts_as_running_only_while_its_process_has_the_lock_file_open() {
     let dir = tempfile::tempdir().unwrap();
     let lock = dir.path().join("lock");
-    assert_eq!(Working::find_lock_holder(dir.path()), None);
+    assert_eq!(lock::find_holder(dir.path()), None);
     let me = std::process::id();
     fs::write(&lock, format!("process {me}: release r0\n")).unwrap();
     assert_eq!(
-        Working::find_lock_holder(dir.path()),
+        lock::find_holder(dir.path()),
         None,
         "written, and let go since"
     );
     let held = fs::File::open(&lock).unwrap();
-    let working = Working::find_lock_holder(dir.path()).unwrap();
+    let working = lock::find_holder(dir.path()).unwrap();
     assert_eq!(working.command, "release r0");
     let mut mine = open("release", None);
     assert!(!working.runs(&mine));
@@ -319,7 +320,7 @@ fn command_counts_as_running_only_while_its_process_has_the_lock_file_open() {
     assert!(working.runs(&mine));
     drop(held);
     fs::write(&lock, "process 0: release r0\n").unwrap();
-    assert_eq!(Working::find_lock_holder(dir.path()), None);
+    assert_eq!(lock::find_holder(dir.path()), None);
 }
 
 #[test]
@@ -567,7 +568,7 @@ fn overview_reports_differing_placements_and_owners_of_the_nodes() {
 fn resource_that_was_never_adopted_reports_not_managed() {
     let mut golden = Transcript::new("not_managed_yet");
     let mut facts = serving_facts();
-    facts.ledger = crate::state::ledger::Ledger::default();
+    facts.ledger = ha_core::model::records::ledger::Ledger::default();
     facts.module.helper = Some("/sbin/drbdadm".into());
     golden.expect(&facts, "not-managed", exit::DEGRADED);
     with(&mut facts, |d| d.role = Role::Secondary);
@@ -589,7 +590,7 @@ fn resource_that_was_never_adopted_reports_not_managed() {
 fn uninitialized_resource_reports_not_set_up() {
     let mut golden = Transcript::new("not_set_up_yet");
     let mut facts = secondary();
-    facts.ledger = crate::state::ledger::Ledger::default();
+    facts.ledger = ha_core::model::records::ledger::Ledger::default();
     volume(&mut facts, |v| v.disk = Disk::Inconsistent);
     copy(&mut facts, |v| v.disk = Disk::Inconsistent);
     golden.expect(&facts, "not-set-up", exit::NOBODY_SERVES);

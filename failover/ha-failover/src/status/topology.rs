@@ -1,6 +1,6 @@
 //! Tells whether a peer's response still describes the present.
 
-use crate::model::facts::{Facts, Role};
+use ha_core::model::facts::{Facts, Role};
 
 /// A resource's roles and connections, as one node's DRBD shows them.
 ///

@@ -7,9 +7,9 @@ use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
 
 use super::problem::{Problem, ProblemKind};
-use crate::base::exit;
-use crate::base::exit_status::ExitStatus;
-use crate::base::remedy::{Advice, Remedy};
+use ha_core::exit;
+use ha_core::exit_status::ExitStatus;
+use ha_core::remedy::{Advice, Remedy};
 
 /// One node's conclusion about a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -166,7 +166,6 @@ impl fmt::Display for VerdictKind {
 }
 
 /// Ranks an exit status by severity, from healthy (0) to split brain.
-#[doc(hidden)]
 #[must_use]
 pub fn rank(exit: u8) -> usize {
     const ORDER: [u8; 5] = [

@@ -5,9 +5,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::remedy::Remedy;
-use crate::model::facts::{ContainerState, Disk, Link, Role};
 use crate::preflight::Report;
+use ha_core::model::facts::{ContainerState, Disk, Link, Role};
+use ha_core::remedy::Remedy;
 
 /// One resource on one node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -58,13 +58,13 @@ pub struct View {
     pub kept_stopped: Vec<String>,
     /// The last completed verify and scrub of the mounted store.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub checks: Vec<crate::state::checks::CheckSummary>,
+    pub checks: Vec<ha_core::model::records::checks::CheckSummary>,
     /// The scheduled backup jobs of the mounted store.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub backups: Vec<crate::state::backups::BackupJob>,
+    pub backups: Vec<ha_core::model::records::backups::BackupJob>,
     /// The backup of each of its containers on each target.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub container_backups: Vec<crate::state::backups::ContainerBackup>,
+    pub container_backups: Vec<ha_core::model::records::backups::ContainerBackup>,
 }
 
 impl View {

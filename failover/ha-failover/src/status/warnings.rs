@@ -1,14 +1,14 @@
 //! Lists the risks to a service that currently works.
 
 use super::problem::Problem;
-use crate::base::finding::Code;
-use crate::base::remedy::{Advice, Subcommand as Run, advice};
 use crate::control::agent::Health;
-use crate::model::facts::{Facts, Role};
-use crate::model::request::BEGINS_TO_SERVE;
-use crate::placement::Resource;
-use crate::state::checks::CheckKind;
-use crate::state::lock::Working;
+use ha_core::finding::Code;
+use ha_core::model::facts::{Facts, Role};
+use ha_core::model::records::checks::CheckKind;
+use ha_core::model::records::lock::Working;
+use ha_core::model::request::BEGINS_TO_SERVE;
+use ha_core::placement::Resource;
+use ha_core::remedy::{Advice, Subcommand as Run, advice};
 
 pub(super) fn warnings(
     facts: &Facts,

@@ -10,7 +10,7 @@ use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use node_ops::host::kernel_file;
 
 use crate::control::cluster::Cluster;
-use crate::state::lock::Lock;
+use ha_node::state::lock::Lock;
 
 /// Follows DRBD's events, mounts, containers, operations and the configuration. It never touches a
 /// store. Whatever it misses, such as free space, waits for the periodic refresh.

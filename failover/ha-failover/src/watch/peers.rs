@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
-use crate::base::threads;
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
 use crate::preflight::Reuse;
 use crate::status::{Answers, Status};
+use ha_node::threads;
 
 /// A new login after this time reveals a broken ssh set-up, and starts a peer's upgraded program.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(300);

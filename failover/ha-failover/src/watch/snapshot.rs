@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::exit;
-use crate::base::finding::Severity;
 use crate::control::agent::Health;
-use crate::model::facts::{Facts, Replication};
-use crate::node::counters::{Counters, Job};
 use crate::status::{Failover, Overview, Problem, ProblemKind, Status, rank, why_not};
+use ha_core::exit;
+use ha_core::finding::Severity;
+use ha_core::model::facts::{Facts, Replication};
+use ha_node::node::counters::{Counters, Job};
 
 /// How many log entries a snapshot keeps.
 const MAX_EVENTS: usize = 200;
@@ -121,7 +121,6 @@ impl Resync {
 
 impl Store {
     /// Combines the status of the observing `node` with the cluster-wide one.
-    #[doc(hidden)]
     #[must_use]
     pub fn new(node: &str, status: &Status, overview: Overview) -> Self {
         let serves = overview.nodes.get(node).is_some_and(|n| n.serves);
@@ -169,7 +168,6 @@ impl Store {
     }
 
     /// Removes the facts and the fields that accompany them.
-    #[doc(hidden)]
     pub fn drop_facts(&mut self) {
         (self.facts, self.agent, self.figures) = (None, None, None);
         self.findings.clear();
@@ -204,7 +202,6 @@ fn syncs(node: &str, status: &Status) -> Vec<Resync> {
 
 impl Snapshot {
     /// Creates the snapshot that `node` took at the time `at`.
-    #[doc(hidden)]
     #[must_use]
     pub fn new(node: &str, at: String, stores: Vec<Store>) -> Self {
         Snapshot {
@@ -251,14 +248,12 @@ impl Snapshot {
     }
 
     /// The time of day, such as `12:00:05`.
-    #[doc(hidden)]
     #[must_use]
     pub fn clock(&self) -> &str {
         self.at.get(11..19).unwrap_or(&self.at)
     }
 
     /// Compares two snapshots, ignoring ages, counters and free space.
-    #[doc(hidden)]
     #[must_use]
     pub fn same_state(&self, other: &Snapshot) -> bool {
         let timeless = |snapshot: &Snapshot| {
@@ -278,7 +273,6 @@ impl Snapshot {
     }
 
     /// Updates the log and the rates from the snapshot taken `seconds` earlier.
-    #[doc(hidden)]
     pub fn follows(&mut self, before: &Snapshot, seconds: f64) {
         let mut events = before.events.clone();
         let clock = self.clock().to_owned();

@@ -514,7 +514,7 @@ impl Agent<'_> {
         };
         self.await_lock(&cluster)?;
         let (drbd, off) = self.await_peers(&cluster, &managed)?;
-        let ledger = cluster.node(&self.resource)?.ledger()?;
+        let ledger = cluster.node(&self.resource)?.records().ledger()?;
         let ours = ledger.owner.as_deref() == Some(cluster.name());
         let (request, _) = promotion(&drbd, ours, &off);
         if matches!(request, Request::Takeover(_))
@@ -598,7 +598,7 @@ impl Agent<'_> {
     /// Waits for the end of an operation that an earlier action, or a person, has begun.
     fn await_lock(&self, cluster: &Cluster) -> Result<()> {
         loop {
-            match cluster.node(&self.resource)?.lock("ocf") {
+            match cluster.node(&self.resource)?.records().lock("ocf") {
                 Ok(_) => return Ok(()),
                 Err(e) if e.kind() == Locked && Instant::now() < self.until => {
                     thread::sleep(POLL_INTERVAL);

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ha_core::model::recovery::{Attempts, Check, Policy};
 use ha_failover::placement::ContainerSpec;
-use ha_failover::recovery::{Attempts, Check, Policy};
 use ha_failover::runtime::resolve;
 use node_ops::files;
 use serde::{Deserialize, Serialize};

@@ -4,8 +4,8 @@ use std::thread;
 use std::time::Duration;
 
 use ha_failover::facts::{ContainerState, Drbd, Role};
-use ha_failover::probe::{self, StoreFault};
 use ha_failover::{Cluster, Node, Status, Trouble, preflight};
+use ha_node::node::probe::{self, StoreFault};
 use nix::time::{ClockId, clock_gettime};
 
 use super::health::{Health, Response};
@@ -87,7 +87,7 @@ impl<'a> Probes<'a> {
         } else if !self.paused
             && self.now.saturating_sub(self.health.hung_since) >= node.resource().disk_timeout()
         {
-            let detached = node.detach_by_force(2 * self.deadline);
+            let detached = node.operation().detach_by_force(2 * self.deadline);
             self.faults
                 .push(detached.map_or_else(|e| e.message, |_| "it was detached".into()));
         }

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bounded_read::Limit;
+use ha_core::secret::{self, Secret};
 use ha_failover::placement::parse_duration;
-use ha_failover::secret::{self, Secret};
 use serde::{Deserialize, Deserializer};
 use ureq::http::Uri;
 

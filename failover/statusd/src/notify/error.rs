@@ -3,7 +3,7 @@
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use ha_failover::human;
+use ha_core::human;
 
 use super::config::ConfigError;
 

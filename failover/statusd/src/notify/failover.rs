@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use ha_core::human;
+use ha_failover::agent;
 use ha_failover::watch::{Operation, Store};
-use ha_failover::{agent, human};
 
 use super::detect::last_move;
 

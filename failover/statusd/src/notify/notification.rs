@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use ha_core::clock::wall_clock;
 use ha_failover::agent;
-use ha_failover::node::wall_clock;
 use serde::{Deserialize, Serialize};
 
 /// A notification, as programs and webhooks receive it.

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use ha_failover::secret::Redactor;
+use ha_core::secret::Redactor;
 use node_ops::program::{self, Ended};
 
 use super::error::DeliveryError;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bounded_read::Limit;
-use ha_failover::secret::{Redactor, Secret};
+use ha_core::secret::{Redactor, Secret};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 use ureq::http::{Response, Uri};

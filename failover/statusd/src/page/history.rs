@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use ha_failover::human;
+use ha_core::human;
 use ha_failover::watch::Snapshot;
 use maud::{Markup, html};
 

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use ha_core::human;
+use ha_failover::exit;
 use ha_failover::facts::ContainerState;
 use ha_failover::status::{CheckKind, CheckResult, Overview};
 use ha_failover::watch::Store;
-use ha_failover::{exit, human};
 use maud::{Markup, html};
 
 use super::diagram::diagram;

@@ -15,9 +15,10 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{CommandFactory, Parser, Subcommand};
+use ha_core::human;
 use ha_failover::agent::{self, AgentState, Client, ResourceStatus};
 use ha_failover::disarmed::Disarmed;
-use ha_failover::{Cluster, Event, EventKind, human};
+use ha_failover::{Cluster, Event, EventKind};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use tools::failpoint::Failpoint;
 use tools::{answer, complain, exit};

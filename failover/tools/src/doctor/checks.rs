@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drbd_conf::{Config, Diagnostic, Drbdadm, Location};
-use ha_failover::facts::Conf;
+use ha_core::model::readiness::{self, Rule};
 use ha_failover::placement::{Fence, Placement};
-use ha_failover::readiness::{self, Rule};
 
 use super::commands::Command;
 use super::fix::FENCE_HANDLER;
@@ -233,8 +232,12 @@ impl<'a> Checker<'a> {
                     .keys()
                     .find(|n| drbd_conf::same_host(n, node))
                     .map_or(node, |n| n);
-                let conf =
-                    Conf::preview(config, std::path::Path::new("drbd.conf"), placed, spelled);
+                let conf = ha_node::node::preview_conf(
+                    config,
+                    std::path::Path::new("drbd.conf"),
+                    placed,
+                    spelled,
+                );
                 let mut found = readiness::drbd_conf(&conf, placed, spelled);
                 found.extend(readiness::addresses(&conf, placed, spelled));
                 found.extend(ha_failover::agent::check_settings(&conf, placed, spelled));

@@ -20,7 +20,7 @@ pub(super) struct LiveNodes {
 
 /// Whether a node's own finding says what one about its files says under another code.
 fn repeats(own: &Finding, of_files: &Finding) -> bool {
-    let mut rules = ha_failover::readiness::TABLE.iter();
+    let mut rules = ha_core::model::readiness::TABLE.iter();
     rules.any(|rule| own.code == rule.code.as_str() && rule.in_files == Some(&of_files.code))
 }
 

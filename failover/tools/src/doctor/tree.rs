@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use drbd_conf::Config;
-use ha_failover::managers::{Conflict, Store, conflicts};
+use ha_node::node::managers::{Conflict, Store, conflicts};
 
 use super::error::{Error, Result};
 use super::files::{TextFile, sorted_entries};

@@ -72,7 +72,7 @@ fn inner_helper_process_force_detaches_the_disk() {
     require_node();
     let cluster = ha_failover::Cluster::load(PLACEMENT_FILE).unwrap();
     let node = cluster.node("r0").unwrap();
-    node.detach_by_force(DEADLINE).unwrap();
+    node.operation().detach_by_force(DEADLINE).unwrap();
 }
 
 /// Since 0.2.3, while DRBD is down. It gives node2 each form of `ahead.json`, and takes it away again.

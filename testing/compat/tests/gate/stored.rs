@@ -3,10 +3,11 @@
 use std::error::Error;
 use std::path::Path;
 
+use ha_core::model::records::ledger::OwnerRecord;
 use ha_failover::journal::{Entry, Journal};
-use ha_failover::ledger::{OwnerRecord, StateDir};
 use ha_failover::watch::Snapshot;
 use ha_failover::{Maintenance, Placement};
+use ha_node::state::ledger::StateDir;
 use serde_json::{Map, Value, json};
 
 use crate::build::{assert_no_breaks, frozen, host_sh, read, read_json, releases, releases_since};
@@ -55,7 +56,7 @@ fn breaks(dir: &Path) -> Result<Vec<String>, Box<dyn Error>> {
     let digest = json!(placement.resource("r0")?.digest());
     let mut breaks = lost("digest", &stored["placement_digest"], &digest);
 
-    let record = OwnerRecord::read(&dir.join("store"))?.ok_or("no store record")?;
+    let record = ha_node::state::owner::read(&dir.join("store"))?.ok_or("no store record")?;
     let empty = OwnerRecord::new("", 0, Value::Null);
     let opened = typed_fields!(
         record,
@@ -74,7 +75,7 @@ fn breaks(dir: &Path) -> Result<Vec<String>, Box<dyn Error>> {
         let state = StateDir::at(&dir.join(node), "r0");
         let opened = typed_fields!(
             state.ledger()?,
-            ha_failover::ledger::Ledger::default(),
+            ha_core::model::records::ledger::Ledger::default(),
             version,
             epoch,
             owner,

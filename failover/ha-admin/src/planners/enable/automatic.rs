@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ha_core::secret::Secret;
 use ha_failover::placement::{EngineKind, EngineLost, Timing, Watchdog};
-use ha_failover::secret::Secret;
 use ha_failover::{Code, Finding, Resource, Result};
 use toml_edit::{Array, InlineTable, Item, Table, TableLike, Value, value};
 

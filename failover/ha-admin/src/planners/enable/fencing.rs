@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use ha_core::secret::Secret;
 use ha_failover::placement::is_plain_name;
-use ha_failover::secret::Secret;
 use ha_failover::{Resource, Result};
 use toml_edit::{Array, InlineTable, Item, Table, value};
 

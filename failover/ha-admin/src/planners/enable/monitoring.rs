@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use ha_core::secret::Secret;
 use ha_failover::Result;
-use ha_failover::secret::Secret;
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 
 use super::prerequisites::begin;

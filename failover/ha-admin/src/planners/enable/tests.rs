@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use ha_failover::secret::Secret;
+use ha_core::secret::Secret;
 
 use super::*;
 use crate::Apply;

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use ha_failover::backups::{BackupJob, BackupState, ContainerBackup};
+use ha_core::human;
+use ha_core::model::readiness::{CheckKind, Rule};
+use ha_core::model::records::backups::{BackupJob, BackupState, ContainerBackup};
 use ha_failover::placement::{EngineKind, Fence, Watchdog};
-use ha_failover::readiness::{CheckKind, Rule};
 use ha_failover::status::View;
-use ha_failover::{Code, Finding, Resource, exit, human};
+use ha_failover::{Code, Finding, Resource, exit};
 
 use crate::ensemble::UNIT as MEMBER_UNIT;
 use crate::model::examination::{Examination, Tick};

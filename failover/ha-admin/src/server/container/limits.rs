@@ -6,8 +6,9 @@ use std::time::Duration;
 use bounded_read::Limit;
 use btrfs_ops::{Bytes, Subvolume};
 use ha_container::{Usage, identity};
-use ha_failover::node::ContainerUsage;
-use ha_failover::{Code, Finding, Resource, Result, human};
+use ha_core::human;
+use ha_failover::{Code, Finding, Resource, Result};
+use ha_node::node::ContainerUsage;
 use lxc_rs::{ConfigFile, Container, LxcPath};
 
 use crate::base::error::{Context, failed};
@@ -150,7 +151,10 @@ fn root(home: &Path) -> Result<Subvolume> {
 pub(crate) fn set(local: &Local, resource: &str, name: &str, limits: &Limits) -> Result<()> {
     let node = local.cluster()?.node(resource)?;
     // A start or a rollback meanwhile would miss the change.
-    let _lock = when_unlocked(|| node.lock(&format!("set-container {resource} {name}")))?;
+    let _lock = when_unlocked(|| {
+        node.records()
+            .lock(&format!("set-container {resource} {name}"))
+    })?;
     let what = &format!("cannot set the limits of container {name}");
     let lxcpath = LxcPath::spelled(&node.resource().lxcpath).context(what)?;
     let container = Container::open(&lxcpath, name).context(what)?;

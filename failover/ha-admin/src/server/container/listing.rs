@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use ha_failover::facts::ContainerFacts;
-use ha_failover::node::ContainerUsage;
 use ha_failover::{Result, agent};
+use ha_node::node::ContainerUsage;
 
 use crate::base::error::failed;
 use crate::model::listed_container::ListedContainer;
@@ -37,7 +37,7 @@ pub(crate) fn list(local: &Local, resource: &str) -> Result<Vec<ListedContainer>
         .elapsed()
         .unwrap_or_default()
         .as_secs();
-    let stored = ha_failover::backups::containers(placed);
+    let stored = ha_node::state::backups::containers(placed);
     let describe = |spec: &ha_failover::placement::ContainerSpec| {
         let (name, container) = (&spec.name, facts.containers.get(&spec.name));
         let mut usage = usages.remove(name).unwrap_or_default();

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use ha_failover::recovery::Policy;
+use ha_core::model::recovery::Policy;
 
 use crate::host::FlapCounts;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ha_failover::recovery::{Attempts, Check, Policy};
+use ha_core::model::recovery::{Attempts, Check, Policy};
 use ha_failover::{Resource, Trouble};
 
 use crate::host::ProbeFailures;

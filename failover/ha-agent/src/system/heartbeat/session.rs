@@ -10,7 +10,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ha_failover::secret::{Channel, Secret, nonce};
+use ha_core::secret::{Channel, Secret, nonce};
 
 /// What a heartbeat says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

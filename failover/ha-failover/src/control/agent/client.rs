@@ -14,8 +14,7 @@ use super::protocol::{AgentRequest, AgentResponse};
 use super::resource_status::ResourceStatus;
 
 /// The path of the agent's socket.
-#[doc(hidden)]
-pub const SOCKET: &str = runtime_path!("agent.sock");
+pub const SOCKET: &str = "/run/ha-failover/agent.sock";
 
 /// The timeout of status queries that another command makes in passing.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,7 +43,7 @@ pub enum ClientError {
 
 impl Default for Client {
     fn default() -> Self {
-        Client::new(crate::base::runtime::resolve(SOCKET))
+        Client::new(ha_core::runtime::resolve(SOCKET))
     }
 }
 
@@ -98,7 +97,6 @@ impl Client {
     /// # Errors
     ///
     /// As for [`Client::send`].
-    #[doc(hidden)]
     pub fn switchover(&self, resource: &str, to: Option<&str>) -> Result<String, ClientError> {
         let (resource, to) = (resource.to_owned(), to.map(str::to_owned));
         match self.send(&AgentRequest::Switch { resource, to })? {
@@ -112,7 +110,6 @@ impl Client {
     /// # Errors
     ///
     /// As for [`Client::send`]. It is refused if the change needs a restart of the agent.
-    #[doc(hidden)]
     pub fn reload(&self, resource: Option<&str>) -> Result<(), ClientError> {
         let resource = resource.map(str::to_owned);
         self.send(&AgentRequest::Reload { resource }).map(drop)
@@ -123,7 +120,6 @@ impl Client {
     /// # Errors
     ///
     /// As for [`Client::send`].
-    #[doc(hidden)]
     pub fn takeover(&self, resource: &str, attest: Option<String>) -> Result<(), ClientError> {
         let resource = resource.to_owned();
         self.send(&AgentRequest::Takeover { resource, attest })
@@ -139,7 +135,6 @@ pub fn status(resource: &str) -> Option<ResourceStatus> {
 }
 
 /// Returns [`status`] as JSON.
-#[doc(hidden)]
 #[must_use]
 pub fn shown(resource: &str) -> Option<Value> {
     serde_json::to_value(status(resource)?).ok()
@@ -150,7 +145,6 @@ pub fn shown(resource: &str) -> Option<Value> {
 /// # Errors
 ///
 /// If no agent listens there, or it does not respond `within` the timeout.
-#[doc(hidden)]
 pub fn ask(socket: &Path, question: &Value, within: Duration) -> io::Result<Value> {
     let (family, flags) = (AddressFamily::Unix, SockFlag::SOCK_CLOEXEC);
     let mut stream = UnixStream::from(socket::socket(family, SockType::Stream, flags, None)?);

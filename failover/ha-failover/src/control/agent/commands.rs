@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use super::client::{Client, ClientError, status};
 use super::protocol::AgentRequest;
-use crate::base::error::{Error, ErrorKind, Result};
 use crate::control::cluster::Cluster;
 use crate::control::disarmed::{self, Disarmed, Mode};
-use crate::model::evidence::Attestation;
-use crate::placement::{EngineKind, Resource};
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::model::evidence::Attestation;
+use ha_core::placement::{EngineKind, Resource};
 
 /// Pauses automatic failover of all resources on all nodes. `None` is the same as [`arm`].
 ///

@@ -7,15 +7,14 @@ use std::time::Duration;
 
 use super::client::{Client, ClientError};
 use super::protocol::{AgentRequest, AgentResponse};
-use crate::base::exit::fence_peer::{FENCED, NOT_FENCED, OUTDATED};
 use crate::control::cluster::Cluster;
-use crate::node::FENCED_DIR;
-use crate::placement::Resource;
-use crate::state::ledger::Ledger;
-use crate::state::marker;
+use ha_core::exit::fence_peer::{FENCED, NOT_FENCED, OUTDATED};
+use ha_core::model::records::ledger::Ledger;
+use ha_core::placement::Resource;
+use ha_node::node::FENCED_DIR;
+use ha_node::state::marker;
 
 /// The answer to DRBD about a disconnected peer, with the reason for the log.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FenceDecision {
     /// The peer is confirmed to be fenced.
@@ -61,7 +60,6 @@ impl FenceDecision {
 }
 
 /// Whether the `fence-peer` handler of drbd.conf has a say about a resource.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FenceAuthority {
@@ -98,7 +96,6 @@ impl FenceAuthority {
 
 /// The program that the DRBD module calls now, unless it is `drbd-helper`, the cluster's [own](Cluster::with_helper), or
 /// unknown.
-#[doc(hidden)]
 #[must_use]
 pub fn foreign_helper(cluster: &Cluster) -> Option<PathBuf> {
     let helper = PathBuf::from(node_ops::modules::parameter("drbd", "usermode_helper").ok()?);
@@ -114,7 +111,6 @@ pub fn foreign_helper(cluster: &Cluster) -> Option<PathBuf> {
 /// eprintln!("{}", decision.reason());
 /// std::process::exit(decision.exit_status().into());
 /// ```
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct FencePeerHandler {
     markers: PathBuf,
@@ -124,7 +120,7 @@ pub struct FencePeerHandler {
 impl Default for FencePeerHandler {
     fn default() -> Self {
         FencePeerHandler {
-            markers: crate::base::runtime::resolve(FENCED_DIR),
+            markers: ha_core::runtime::resolve(FENCED_DIR),
             agent: Client::default().with_timeout(Duration::from_secs(15)),
         }
     }

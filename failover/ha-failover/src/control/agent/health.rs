@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::client::{Client, STATUS_TIMEOUT};
 use super::resource_status::{AgentState, ResourceStatus};
-use crate::base::remedy::{Advice, Subcommand as Run, advice};
 use crate::control::cluster::Cluster;
-use crate::placement::{Resource, Watchdog};
-use crate::state::arbiter::by_hand;
+use ha_core::placement::{Resource, Watchdog};
+use ha_core::remedy::{Advice, Subcommand as Run, advice};
+use ha_node::state::arbiter::by_hand;
 
 /// Whether the agent of a node can fail a resource over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,7 +75,6 @@ pub struct Health {
 }
 
 /// Says that the heartbeats of `peer` do not reach `node`, with the remedy.
-#[doc(hidden)]
 #[must_use]
 pub fn blocked_heartbeat(peer: &str, node: &str) -> String {
     format!(
@@ -89,12 +88,15 @@ impl Health {
     /// Waits up to 2 s.
     #[must_use]
     pub fn ask(cluster: &Cluster) -> BTreeMap<String, Health> {
+        cluster.machine.agents(cluster)
+    }
+
+    pub(crate) fn ask_on_host(cluster: &Cluster) -> BTreeMap<String, Health> {
         let client = Client::default().with_timeout(STATUS_TIMEOUT);
         let statuses = LazyCell::new(|| client.statuses(None).unwrap_or_default());
         let resources = cluster.placement().resources.iter();
         resources
-            // No agent runs on a simulated node, and that of the host must not be asked.
-            .filter(|r| r.needs_agent(cluster.name()) && !cluster.is_simulated())
+            .filter(|r| r.needs_agent(cluster.name()))
             .map(|r| {
                 let mut health = Health::from_statuses(r, &statuses);
                 health.manual |=

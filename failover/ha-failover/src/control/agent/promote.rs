@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use drbd_nl::{Drbd, ResourceName};
 
-use crate::exec::world::{Failure, FailureKind};
-use crate::node::Node;
+use ha_core::done::{Failure, FailureKind};
+use ha_node::node::Node;
 
 /// Makes this node Primary, unless a peer finds its replica to be older than it once was.
 ///
 /// # Errors
 ///
 /// In that case, and if DRBD refuses or exceeds `deadline`.
-#[doc(hidden)]
 pub fn promote(node: &Node, deadline: Duration) -> Result<(), Failure> {
     let failed = |why: &dyn ToString| Failure::new(FailureKind::Failed, why.to_string());
     let resource = ResourceName::new(&node.resource().name).map_err(|e| failed(&e))?;

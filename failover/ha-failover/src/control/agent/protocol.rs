@@ -8,7 +8,6 @@ use super::resource_status::ResourceStatus;
 use crate::control::disarmed::Mode;
 
 /// A request to the agent.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -71,7 +70,6 @@ pub enum AgentRequest {
 }
 
 /// The agent's response.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 #[non_exhaustive]

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use crate::exec::world::{Failure, FailureKind, World};
-use crate::model::action::Action;
-use crate::node::Node;
+use ha_core::done::{Failure, FailureKind};
+use ha_core::exec::world::World;
+use ha_core::model::action::Action;
+use ha_node::node::Node;
 
 /// Drops the connection to `peer` and starts connecting again, as DRBD does after a ping timeout.
 ///
 /// # Errors
 ///
 /// If drbd.conf is unusable, an operation holds the resource's lock, or DRBD refuses a request or exceeds `deadline`.
-#[doc(hidden)]
 pub fn reset_connection(node: &mut Node, peer: &str, deadline: Duration) -> Result<(), Failure> {
     if !node.can_connect() {
         return Err(Failure::new(
@@ -19,8 +19,9 @@ pub fn reset_connection(node: &mut Node, peer: &str, deadline: Duration) -> Resu
             "drbd.conf cannot be used, so nothing could connect again",
         ));
     }
-    let lock = node.lock("failover-agent resets a connection");
+    let lock = node.records().lock("failover-agent resets a connection");
     let _lock = lock.map_err(|e| Failure::new(FailureKind::Failed, e.chain()))?;
-    node.disconnect_by_force(peer, deadline)?;
-    node.perform(&Action::Connect, &[], deadline).map(drop)
+    let mut operation = node.operation();
+    operation.disconnect_by_force(peer, deadline)?;
+    operation.perform(&Action::Connect, &[], deadline).map(drop)
 }

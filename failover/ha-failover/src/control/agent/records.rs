@@ -4,13 +4,14 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::base::error::{Error, ErrorKind, Result};
 use crate::control::cluster::Cluster;
-use crate::model::facts::{Drbd, Role};
-use crate::model::ownership;
-use crate::node::Node;
-use crate::state::arbiter::ARBITER_RECORD_FILE;
-use crate::state::ledger::{Ledger, StateDir};
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::model::facts::{Drbd, Role};
+use ha_core::model::ownership;
+use ha_core::model::records::ledger::Ledger;
+use ha_node::node::Node;
+use ha_node::state::arbiter::ARBITER_RECORD_FILE;
+use ha_node::state::ledger::StateDir;
 
 /// Switches a resource to manual failover on this node.
 ///
@@ -23,12 +24,11 @@ use crate::state::ledger::{Ledger, StateDir};
 ///
 /// [`ErrorKind::Locked`] while another command works on the resource, or [`ErrorKind::State`].
 /// The record then stays in force.
-#[doc(hidden)]
 pub fn enter_manual_mode(node: &Node, has_all: Option<bool>) -> Result<()> {
     if has_all != Some(true) {
         outwait_lost_link(node);
     }
-    let _lock = node.lock("failover-agent enters manual mode")?;
+    let _lock = node.records().lock("failover-agent enters manual mode")?;
     let drbd = node.drbd().ok().flatten();
     let is_current = drbd.as_ref().is_some_and(Drbd::is_current);
     let primary = drbd.is_some_and(|drbd| drbd.role == Role::Primary);
@@ -37,7 +37,7 @@ pub fn enter_manual_mode(node: &Node, has_all: Option<bool>) -> Result<()> {
         None if !is_current && !primary => node.note_outdated(None)?,
         _ => {}
     }
-    let noted = node.state_path().join(ARBITER_RECORD_FILE);
+    let noted = node.records().state_path().join(ARBITER_RECORD_FILE);
     match std::fs::remove_file(&noted) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => {
             let message = format!("{} cannot be removed", noted.display());
@@ -67,10 +67,9 @@ fn outwait_lost_link(node: &Node) {
 /// # Errors
 ///
 /// [`ErrorKind::State`] or [`ErrorKind::Permission`], naming the file and the cause.
-#[doc(hidden)]
 pub fn can_record(state_dir: &Path, resource: &str) -> Result<()> {
     let state = StateDir::open(state_dir, resource)?;
-    crate::base::reserve::before_operation(state.path());
+    ha_core::reserve::before_operation(state.path());
     let probe = state.path().join("write-test");
     let written = node_ops::files::open(&probe).map_err(io::Error::other);
     let written = written.and_then(|mut file| file.write_all(&[0; 4096]));
@@ -88,7 +87,6 @@ pub fn can_record(state_dir: &Path, resource: &str) -> Result<()> {
 /// # Errors
 ///
 /// [`ErrorKind::Locked`] while an operation runs; [`ErrorKind::State`]; [`ErrorKind::Observe`].
-#[doc(hidden)]
 pub fn record_owner(cluster: &Cluster, resource: &str, owner: &str) -> Result<()> {
     let state = StateDir::at(&cluster.placement().local.state_dir, resource);
     let is_stale = |l: &Ledger| !l.handed_back && l.owner.as_deref().is_some_and(|o| o != owner);
@@ -99,7 +97,7 @@ pub fn record_owner(cluster: &Cluster, resource: &str, owner: &str) -> Result<()
     if node.drbd()?.as_ref().and_then(Drbd::primary_peer) != Some(owner) {
         return Ok(());
     }
-    let _lock = node.lock("failover-agent records the owner")?;
+    let _lock = node.records().lock("failover-agent records the owner")?;
     let mut ledger = state.ledger()?;
     ownership::record_peer_owns(&mut ledger, owner);
     state.write_ledger(&ledger)

@@ -1,10 +1,10 @@
 //! The rule that refuses manual operations on a resource that the agent manages.
 
 use super::ResourceStatus;
-use crate::base::finding::{Code, Finding, Refusal};
 use crate::control::disarmed::Mode;
-use crate::model::request::Request;
-use crate::placement::Resource;
+use ha_core::finding::{Code, Finding, Refusal};
+use ha_core::model::request::Request;
+use ha_core::placement::Resource;
 
 /// Refuses a manual change of the active node that the agent would undo, or that would bypass the
 /// record of which nodes have every acknowledged write.
@@ -121,7 +121,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::Placement;
-    use crate::model::request::Takeover;
+    use ha_core::model::request::Takeover;
 
     #[test]
     fn manual_takeover_is_refused_until_the_etcd_record_is_forgotten() {

@@ -1,17 +1,16 @@
 //! Keeps a running agent's placement in step with the file.
 
 use super::client::{Client, ClientError, status};
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::base::finding::{Code, Finding};
 use crate::control::cluster::Cluster;
-use crate::placement::Resource;
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::finding::{Code, Finding};
+use ha_core::placement::Resource;
 
 /// Returns the same cluster with the current contents of its placement file.
 ///
 /// # Errors
 ///
 /// [`ErrorKind::Placement`] if the file cannot be used.
-#[doc(hidden)]
 pub fn reread_placement(cluster: &Cluster) -> Result<Cluster> {
     let mut cluster = cluster.clone();
     cluster.reload(None);
@@ -22,7 +21,6 @@ pub fn reread_placement(cluster: &Cluster) -> Result<Cluster> {
 }
 
 /// Warns if the local agent uses a different placement of `resource`. Waits up to 2 s.
-#[doc(hidden)]
 #[must_use]
 pub fn stale_placement(resource: &Resource) -> Option<Finding> {
     let name = &resource.name;

@@ -140,7 +140,6 @@ pub enum AgentState {
 }
 
 /// The active node's reply to a switchover request.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SwitchoverReply {
@@ -168,7 +167,6 @@ pub struct FailoverTimes {
 
 impl ResourceStatus {
     /// Creates the status of a resource that has not been examined yet.
-    #[doc(hidden)]
     #[must_use]
     pub fn new(resource: &str) -> Self {
         ResourceStatus {
@@ -180,26 +178,22 @@ impl ResourceStatus {
     }
 
     /// Sets the state and its description.
-    #[doc(hidden)]
     pub fn set_state(&mut self, state: AgentState, text: impl Into<String>) {
         (self.state, self.text) = (state, text.into());
     }
 
     /// Sets [`AgentState::Active`].
-    #[doc(hidden)]
     pub fn set_active(&mut self) {
         self.set_state(AgentState::Active, "serves here");
     }
 
     /// Sets [`AgentState::Standby`].
-    #[doc(hidden)]
     pub fn set_standby(&mut self, active_node: &str) {
         let text = format!("{active_node} serves, this node could take over");
         self.set_state(AgentState::Standby, text);
     }
 
     /// Sets the watchdog fields from the device in use, or from the reason why there is none.
-    #[doc(hidden)]
     pub fn set_watchdog(&mut self, device: Option<Result<String, String>>) {
         self.watchdog = device
             .clone()
@@ -219,7 +213,6 @@ impl ResourceStatus {
     }
 
     /// Whether changes must go through the agent: it manages the resource, or is frozen.
-    #[doc(hidden)]
     #[must_use]
     pub fn in_control(&self) -> bool {
         self.decides

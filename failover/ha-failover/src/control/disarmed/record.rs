@@ -4,8 +4,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::error::Result;
-use crate::base::files::{make_dirs, read_json, write_json};
+use ha_core::error::Result;
+use ha_core::files::{make_dirs, read_json, write_json};
 
 const FILE: &str = "disarmed.json";
 
@@ -17,7 +17,7 @@ pub struct Disarmed {
     /// What remains allowed.
     pub mode: Mode,
     /// The operator's reason.
-    #[serde(deserialize_with = "crate::base::one_line::deserialize")]
+    #[serde(deserialize_with = "ha_core::one_line::deserialize")]
     pub reason: String,
     /// The node on which the command was run.
     pub on: String,
@@ -43,9 +43,9 @@ impl Disarmed {
     pub fn new(mode: Mode, reason: &str, on: &str) -> Self {
         Disarmed {
             mode,
-            reason: crate::base::one_line::one_line(reason),
+            reason: ha_core::one_line::one_line(reason),
             on: on.to_owned(),
-            since: crate::base::clock::wall_clock(),
+            since: ha_core::clock::wall_clock(),
         }
     }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::record::{Disarmed, ModeRecord};
-use crate::base::error::{Error, ErrorKind, Result};
 use crate::control::cluster::Cluster;
 use crate::control::peer::protocol::{ModeReply, PeerRequest, decode};
-use crate::placement::Resource;
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::placement::Resource;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -7,14 +7,14 @@ use bounded_read::Limit;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::base::exit;
 use crate::control::disarmed::record::ModeRecord;
-use crate::event::{EndOutcome, Event, EventBody, EventKind, EventRecord, Report, SCHEMA};
-use crate::exec::Outcome;
-use crate::model::facts::Facts;
-use crate::model::preflight::{Published, Reuse};
-use crate::model::request::Request;
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::event::{EndOutcome, Event, EventBody, EventKind, EventRecord, Report, SCHEMA};
+use ha_core::exec::Outcome;
+use ha_core::exit;
+use ha_core::model::facts::Facts;
+use ha_core::model::preflight::{Published, Reuse};
+use ha_core::model::request::Request;
 
 /// A request to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

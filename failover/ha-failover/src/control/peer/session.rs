@@ -16,8 +16,8 @@ use serde_json::Value;
 use super::protocol::{Header, Hello, PeerRequest, ReplyKind, read_line};
 use super::ssh::connection_hint;
 use super::transport::Peer;
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::event::{EventBody, EventRecord};
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::event::{EventBody, EventRecord};
 
 /// A node that sends no handshake within this time is unreachable.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -29,7 +29,6 @@ const STDERR_LIMIT: Limit = Limit::new("the error output of ssh", 4096);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A client connection to another node.
-#[doc(hidden)]
 #[must_use = "dropping this closes the connection; operations on the peer continue"]
 pub struct Session {
     node: String,
@@ -272,7 +271,7 @@ mod tests {
 
     use super::*;
     use crate::control::peer::transport::Line;
-    use crate::model::request::Request;
+    use ha_core::model::request::Request;
 
     /// A node that sends a given text, and the error output when its connection ends.
     struct Scripted(&'static str, &'static str);

@@ -4,8 +4,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use super::transport::{Line, Peer};
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::placement::Resource;
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::placement::Resource;
 
 /// The timeout of a test login. `ConnectTimeout` detects a dead host much earlier.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::{Read, Write};
 use std::process::Child;
 
-use crate::base::error::Result;
+use ha_core::error::Result;
 
 /// A transport to one node. See [`Cluster::with_transport`](crate::Cluster::with_transport).
 pub trait Peer: Send + Sync {

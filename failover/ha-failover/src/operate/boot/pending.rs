@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use node_ops::files;
 
-use crate::base::runtime;
-use crate::model::request::Request;
-use crate::node::Node;
+use ha_core::model::request::Request;
+use ha_core::runtime;
+use ha_node::node::Node;
 
 /// Has a file for each resource with an unfinished boot. Its content is [`last_intervention`] at that boot.
-const PENDING: &str = runtime_path!("boot-pending");
+const PENDING: &str = "/run/ha-failover/boot-pending";
 
 pub(super) fn marker(name: &str) -> PathBuf {
     runtime::resolve(PENDING).join(name)

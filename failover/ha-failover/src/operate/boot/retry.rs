@@ -7,14 +7,14 @@ use bounded_read::Limit;
 use super::pending;
 use super::slots::Slots;
 use super::startup::{is_primary, stays_secondary, up_and_start};
-use crate::base::error::{ErrorKind, Result};
 use crate::control::cluster::Cluster;
-use crate::event::Report;
-use crate::model::facts::Facts;
-use crate::model::request::Request;
 use crate::operate::driver;
 use crate::operate::reporter::{OBSERVE_TIMEOUT, Reporter};
-use crate::planner;
+use ha_core::error::{ErrorKind, Result};
+use ha_core::event::Report;
+use ha_core::model::facts::Facts;
+use ha_core::model::request::Request;
+use ha_core::planner;
 
 const POLL: Duration = Duration::from_secs(2);
 

@@ -6,23 +6,24 @@ use std::time::Duration;
 
 use super::pending;
 use super::startup::{HANDED_BACK, is_primary, plan_alone, plan_event};
-use crate::base::error::Result;
-use crate::base::finding::{Code, Finding, Refusal, Severity};
+use crate::control::authority;
 use crate::control::backend::Backend;
 use crate::control::cluster::Cluster;
-use crate::control::{authority, backend};
-use crate::event::{EventKind, Report};
-use crate::exec;
-use crate::exec::{Control, Executor, Outcome};
-use crate::model::facts::{Facts, Role};
-use crate::model::plan::Plan;
-use crate::model::request::Request;
-use crate::node::Node;
 use crate::operate::driver::{self, Prepared, Purpose};
 use crate::operate::execute::execute;
 use crate::operate::perform::internal;
 use crate::operate::reporter::{OBSERVE_TIMEOUT, Reporter};
-use crate::placement::Placement;
+use ha_core::error::Result;
+use ha_core::error::{Error, ErrorKind};
+use ha_core::event::{EventKind, Report};
+use ha_core::exec;
+use ha_core::exec::{Control, Executor, Outcome};
+use ha_core::finding::{Code, Finding, Refusal, Severity};
+use ha_core::model::facts::{Facts, Role};
+use ha_core::model::plan::Plan;
+use ha_core::model::request::Request;
+use ha_core::placement::Placement;
+use ha_node::node::Node;
 
 /// The cluster, plus the resources that are still up although the placement no longer has them.
 pub(super) fn with_dropped(cluster: &Cluster) -> Cluster {
@@ -80,7 +81,7 @@ fn forced_plan(node: &Node, mut obstacles: Vec<Finding>) -> Plan {
         finding.replace_remedy("the shutdown proceeds by force");
     }
     let mut plan = node.plan_teardown();
-    plan.findings = obstacles;
+    *plan.findings_mut() = obstacles;
     plan
 }
 
@@ -136,7 +137,11 @@ pub(super) fn stop_and_down(
         let _lock = node.lock(&format!("shutdown {name}"))?;
         return match ordinary(cluster, &mut *node, true, reporter)? {
             Ordinary::Over(report) => Ok(*report),
-            Ordinary::Blocked(_) => Err(backend::not_simulated("a forced shutdown")),
+            Ordinary::Blocked(_) => Err(Error::new(
+                ErrorKind::Usage,
+                "a forced shutdown is not available on a simulated cluster",
+            )
+            .remedy("test it on real nodes")),
         };
     };
     pending::cancel(name);
@@ -160,13 +165,16 @@ pub(super) fn stop_and_down(
         .ready()
         .map_err(|_| internal("a stop needs evidence"))?;
     let executor = Executor::new(runnable).with_reason(cluster.reason.clone());
-    let (outcome, _) = executor.run(&mut node.forcing(), &mut |event: &exec::Event| {
-        reporter.step(event);
-        Control::Continue
-    })?;
+    let (outcome, _) = executor.run(
+        &mut node.operation().forcing(),
+        &mut |event: &exec::Event| {
+            reporter.step(event);
+            Control::Continue
+        },
+    )?;
     let outcome = match outcome {
         Outcome::Incomplete { .. } if matches!(node.drbd(), Ok(None)) => Outcome::Done,
-        Outcome::Incomplete { failed } => {
+        Outcome::Incomplete { failed, .. } => {
             let failed: Vec<_> = failed
                 .iter()
                 .map(|(step, why)| format!("{step}: {why}"))
@@ -207,7 +215,7 @@ fn ordinary(
         }
         let plan = match plan {
             Ok(plan) if locked => plan.without_undo(),
-            Ok(plan) => return Ok(Ordinary::Blocked(plan.findings)),
+            Ok(plan) => return Ok(Ordinary::Blocked(plan.findings().to_vec())),
             Err(refusal) if misdirected(&refusal) => return over(reporter.refuse(refusal)),
             Err(refusal) => return Ok(Ordinary::Blocked(refusal.findings)),
         };
@@ -225,8 +233,8 @@ fn ordinary(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::facts::Drbd;
-    use crate::state::ledger::Backing;
+    use ha_core::model::facts::Drbd;
+    use ha_core::model::records::ledger::Backing;
 
     #[test]
     fn with_a_foreign_usermode_helper_shutdown_skips_a_standby_only_if_never_prepared() {

@@ -2,22 +2,22 @@
 
 use super::pending;
 use super::slots::Slots;
-use crate::base::error::Result;
-use crate::base::finding::Refusal;
 use crate::control::authority;
 use crate::control::backend::Backend;
 use crate::control::cluster::Cluster;
-use crate::event::{EventKind, Report};
-use crate::exec::Outcome;
-use crate::model::action::Action;
-use crate::model::facts::{Drbd, Facts, Role};
-use crate::model::plan::Plan;
-use crate::model::request::Request;
 use crate::operate::attestation::ActivePeers;
 use crate::operate::automatic;
 use crate::operate::driver::{self, Prepared, Purpose};
 use crate::operate::execute::execute;
 use crate::operate::reporter::{OBSERVE_TIMEOUT, Reporter};
+use ha_core::error::Result;
+use ha_core::event::{EventKind, Report};
+use ha_core::exec::Outcome;
+use ha_core::finding::Refusal;
+use ha_core::model::action::Action;
+use ha_core::model::facts::{Drbd, Facts, Role};
+use ha_core::model::plan::Plan;
+use ha_core::model::request::Request;
 
 /// The number of attempts to start a resource.
 const ATTEMPTS: usize = 4;
@@ -55,7 +55,8 @@ pub(super) fn up_and_start(
             return Ok(reporter.skip(HANDED_BACK.into()));
         }
         let connected = facts.drbd.as_ref().is_some_and(Drbd::settled);
-        let lost = (was_connected || node.host().is_some_and(|node| node.met())) && !connected;
+        let lost =
+            (was_connected || node.host().is_some_and(|node| node.has_met_peers())) && !connected;
         was_connected = connected;
         if request == Request::Start {
             node.note(&facts)?;

@@ -6,15 +6,16 @@ use std::io::Read;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use crate::preflight::requirements::public_setting;
 use bounded_read::Limit;
 use ha_container::{MountEntry, Role, Usage, is_command};
 use nix::unistd::{AccessFlags, access};
 use node_ops::links::Link;
 
 use super::paths::{located, resolve_in};
-use crate::base::finding::{Code, Finding};
-use crate::model::preflight::Setting;
 use crate::preflight::requirements::leads_into;
+use ha_core::finding::{Code, Finding};
+use ha_core::model::preflight::Setting;
 
 /// Hooks that do not run on the host when a container starts or stops.
 const OTHER_HOOKS: [&str; 3] = ["lxc.hook.start", "lxc.hook.clone", "lxc.hook.destroy"];
@@ -63,7 +64,7 @@ impl Machine {
             findings: Vec::new(),
         };
         let settings = usage.settings().iter();
-        for setting in settings.filter_map(|s| Setting::public(&s.key, s.value.to_str()?)) {
+        for setting in settings.filter_map(|s| public_setting(&s.key, s.value.to_str()?)) {
             check.setting(&setting);
         }
         if let Some(root) = usage.paths().iter().rfind(|used| used.role == Role::Root) {
@@ -221,7 +222,7 @@ impl<'a> Check<'a> {
                 return self.report(code, format!("{what} does not exist"), create);
             }
             let container = self.subject.trim_start_matches("container ");
-            let missing = crate::model::readiness::bridges([(container, name)], |_| false);
+            let missing = ha_core::model::readiness::bridges([(container, name)], |_| false);
             return missing
                 .into_iter()
                 .for_each(|f| self.report(f.code, f.evidence, &f.remedy));

@@ -1,8 +1,8 @@
 //! Builds the masked copy of a text, piece by piece.
 
-use crate::secret::Withheld;
+use ha_core::secret::Withheld;
 
-/// What replaces a value. Unlike [`crate::secret::MASK`], it is a valid word in every format.
+/// What replaces a value. Unlike [`ha_core::secret::MASK`], it is a valid word in every format.
 pub(super) const MASKED: &str = "masked";
 
 /// The masked text so far.

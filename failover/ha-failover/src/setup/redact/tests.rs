@@ -5,7 +5,7 @@ use std::path::Path;
 use lxc_rs::{ConfigChecker, ConfigFile};
 
 use super::{Format, without_secrets};
-use crate::secret::Withheld;
+use ha_core::secret::Withheld;
 
 /// Stands for a secret in the samples.
 const SLOT: char = '§';

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use ha_admin::backup_program::{Move, MoveState, MoveStep, Store};
 use ha_backup::migration::{Arrival, Departure, Obstacle, Paths, Stage, move_backups};
-use ha_failover::node::{relocated_snapshot_record, snapshot_directory};
+use ha_node::node::{relocated_snapshot_record, snapshot_directory};
 use node_ops::paths::resolve;
 
 use crate::admin::encode;

@@ -11,8 +11,8 @@ use ha_backup::{
     RestoreReport, SendReport, SnapshotReport, State, StatusReport, Target, TestReport,
     VerifiedFile,
 };
-use ha_failover::backups::Outcome;
-use ha_failover::human;
+use ha_core::human;
+use ha_node::state::backups::Outcome;
 use node_ops::{shown, shown_lines};
 use tools::exit;
 
@@ -68,15 +68,6 @@ impl Output {
     pub(crate) fn fail(&mut self, error: &anyhow::Error) {
         self.failed = true;
         self.errors.push(format!("{error:#}"));
-    }
-
-    /// Marks a restore test that had to use the store's snapshots.
-    pub(crate) fn target_not_tested(mut self, cause: &Error) -> Self {
-        self.incomplete = true;
-        self.errors.push(format!(
-            "TARGET NOT TESTED, only the snapshots in the store: {cause:#}"
-        ));
-        self
     }
 
     /// Prints the output and returns the exit status.

@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Parser, ValueEnum};
 use ha_backup::{ErrorKind, Repository};
-use ha_failover::backups::Recorder;
 use ha_failover::placement::{DEFAULT_PATH, Placement, parse_duration};
+use ha_node::state::backups::Recorder;
 use nix::fcntl::{Flock, FlockArg};
 use node_ops::{files, paths, shown};
 
@@ -151,20 +151,14 @@ fn run_job(settings: &Settings, job: Job, execute: Execute<'_>) -> Result<Output
 
 /// Runs the restore test of the store's snapshots, `local`, with the target's copies instead.
 fn test_target(settings: &Settings, local: Command, execute: Execute<'_>) -> Result<Output> {
-    let mut test = local.clone();
+    let mut test = local;
     if let (Command::RestoreTest { source, .. }, Command::Send { target, .. }) =
         (&mut test, command(settings, Job::Send)?)
     {
         source.from = target.to;
         source.host = Host::from(&target.options);
     }
-    Ok(match execute(&test) {
-        Err(error) if error.kind() == ErrorKind::RemoteTooOld => {
-            let output = execute(&local).unwrap_or_else(|error| render::error(&error));
-            output.target_not_tested(&error)
-        }
-        result => result.unwrap_or_else(|error| render::error(&error)),
-    })
+    Ok(execute(&test).unwrap_or_else(|error| render::error(&error)))
 }
 
 pub(crate) fn target(settings: &Settings) -> Result<ha_backup::Target> {
@@ -247,6 +241,6 @@ impl Job {
     }
 
     fn default_max_age(self) -> Duration {
-        ha_failover::backups::default_max_age(self.name())
+        ha_node::state::backups::default_max_age(self.name())
     }
 }

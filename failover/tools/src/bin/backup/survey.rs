@@ -6,9 +6,10 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::{Result, anyhow, ensure};
 use ha_backup::{BackupStatus, Backups, ErrorKind, LastSuccess, StatusReport};
+use ha_core::model::records::backups::StoredBackup;
 use ha_failover::Cluster;
-use ha_failover::backups::{self, Inventory, Recorder, StoredBackup};
 use ha_failover::placement::DEFAULT_PATH;
+use ha_node::state::backups::{self, Inventory, Recorder};
 
 use crate::render::{self, Output};
 use crate::scheduled;

@@ -5,12 +5,13 @@ use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use ha_core::human;
 use ha_failover::operate::integrity::{
     self, Affected, CheckKind, CheckOptions, CheckResult, Integrity,
 };
 use ha_failover::operate::{EventBody, EventKind, EventRecord};
 use ha_failover::watch::Job;
-use ha_failover::{Cluster, Event, Result, exit, human};
+use ha_failover::{Cluster, Event, Result, exit};
 
 use crate::cli::checks::CheckCommand;
 use crate::context::leave_directory;

@@ -8,8 +8,8 @@ use ha_admin::{
     Admin, EnableAutomatic, EnableBackups, EnableFencing, EnableMonitoring, Engine, ExistingEtcd,
     FenceAgent, Plan, Receiver, ReceiverFormat, Tiebreaker, Witness,
 };
+use ha_core::secret::Secret;
 use ha_failover::placement::Watchdog;
-use ha_failover::secret::Secret;
 use ha_failover::{Error, ErrorKind, Result};
 
 use crate::admin::context;

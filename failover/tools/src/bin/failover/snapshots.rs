@@ -1,6 +1,6 @@
 //! `failover snapshots` and `failover space`: the contents of a store.
 
-use ha_failover::human;
+use ha_core::human;
 use ha_failover::{Error, ErrorKind, Node, Result};
 use tools::exit;
 
@@ -9,7 +9,7 @@ use crate::output::Output;
 
 /// A name that sorts by time: `20261231T235959Z`.
 pub(crate) fn name_of_now() -> String {
-    let now = ha_failover::node::wall_clock();
+    let now = ha_core::clock::wall_clock();
     let digits: String = now
         .chars()
         .take(19)

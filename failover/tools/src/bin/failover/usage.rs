@@ -192,6 +192,8 @@ mod tests {
         let mut found = Vec::new();
         for dir in [
             "src",
+            "../ha-core/src",
+            "../ha-node/src",
             "../ha-failover/src",
             "../ha-admin/src",
             "../ha-agent/src",

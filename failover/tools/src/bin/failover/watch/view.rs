@@ -4,8 +4,8 @@
 use std::cmp::Reverse;
 use std::fmt::Write;
 
+use ha_core::human;
 use ha_failover::exit;
-use ha_failover::human;
 use ha_failover::status::{NodeState, View, rank};
 use ha_failover::watch::{Snapshot, Store};
 use ratatui::Frame;

@@ -1,0 +1,269 @@
+//! Records of Btrfs generations, by which the nodes detect a replica that has gone back in time.
+//!
+//! DRBD's UUIDs do not change while the nodes are connected. So an image of a node that was taken
+//! during a connection passes for the replica as it was at the end of that connection, and a resync
+//! leaves out what was written in between. The node's own records are reverted with it, so only its
+//! peer can tell: it records the generation that the node had when it left, and the node records
+//! the generation with which it returns, before a resync overwrites its superblock.
+//!
+//! Both records are in the state directory. DRBD's helper has no placement, and finds that
+//! directory through a file in the runtime directory.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use node_ops::files;
+use serde::{Deserialize, Serialize};
+
+use ha_core::error::{Error, ErrorKind, Result};
+use ha_core::files::{make_dirs, read_json, write_json};
+use ha_core::runtime;
+
+const LOCATIONS_DIR: &str = "/run/ha-failover/generations";
+const ARRIVAL_FILE: &str = "arrival.json";
+const PEERS_FILE: &str = "peer-generations.json";
+
+/// What this node knows of a peer's Btrfs generation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PeerGeneration {
+    /// It has had at least this one.
+    pub(crate) had: u64,
+    /// This node's generation when it lost a peer whose disk may have failed some time before. Nothing
+    /// shows how far that disk got, so it counts as older if it is attached again.
+    pub(crate) lost_at: u64,
+    /// The peer was seen without its disk at `lost_at`, and has not been UpToDate since.
+    pub(crate) is_disk_lost: bool,
+    /// This node's generation when it was first promoted without the peer, until the peer is UpToDate again.
+    pub(crate) alone_since: Option<u64>,
+}
+
+impl PeerGeneration {
+    /// Whether a replica that has arrived like this must be copied in full.
+    pub(crate) fn exceeds(self, arrival: Arrival) -> bool {
+        let was_detached = self.is_disk_lost || !arrival.has_stayed_attached;
+        self.had > arrival.generation || (self.lost_at > arrival.generation && was_detached)
+    }
+
+    /// Whether a replica that has arrived like this has transactions that this node lacks, because this
+    /// node has started from an image. A crashed Primary can be ahead by the superblock that was in flight.
+    pub(crate) fn is_passed_by(self, arrival: Arrival) -> bool {
+        self.alone_since
+            .is_some_and(|since| since.saturating_add(1) < arrival.generation)
+    }
+}
+
+/// What a replica held when it was attached or began a resync. The record lasts until a peer has
+/// compared it, the replica is invalidated, or this node serves it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Arrival {
+    pub(crate) generation: u64,
+    /// The disk has not been detached, and only a resync has caused this record.
+    pub(crate) has_stayed_attached: bool,
+    /// DRBD has written to the replica since, so that it now looks current in any case.
+    pub(crate) has_followed_peer: bool,
+    /// A peer knows that this node once had a later generation.
+    pub(crate) is_older: bool,
+    /// The replica is the victim of a split brain, so the survivor's generation may be lower.
+    pub(crate) is_discarded: bool,
+}
+
+/// Reads the generation from below DRBD. Returns `None` if `disk` has no Btrfs or cannot be read.
+pub(crate) fn generation_on(disk: &Path) -> Option<u64> {
+    super::root_block::open(disk)?;
+    Some(node_ops::mounts::find_btrfs(disk).ok()??.generation)
+}
+
+/// The records of one resource.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Generations {
+    pub(crate) state_dir: PathBuf,
+    /// The volume that holds the store.
+    pub(crate) volume: u16,
+}
+
+impl Generations {
+    /// Finds the records that a command has [published](Generations::publish) in this boot.
+    pub(crate) fn find(resource: &str) -> Option<Self> {
+        read_json(&runtime::resolve(LOCATIONS_DIR).join(resource)).ok()?
+    }
+
+    pub(crate) fn publish(&self, resource: &str) -> Result<()> {
+        if Self::find(resource).as_ref() == Some(self) {
+            return Ok(());
+        }
+        let dir = runtime::resolve(LOCATIONS_DIR);
+        make_dirs(&dir)?;
+        let text = serde_json::to_vec(self).unwrap_or_default();
+        files::replace(&dir.join(resource), &text).map_err(|e| Error::host(ErrorKind::State, e))
+    }
+
+    pub(crate) fn arrival(&self) -> Option<Arrival> {
+        read_json(&self.state_dir.join(ARRIVAL_FILE)).ok()?
+    }
+
+    /// Records an arrival with `generation`, unless an earlier one has not been compared yet.
+    pub(crate) fn record_arrival(&self, generation: u64, has_stayed_attached: bool) -> Result<()> {
+        let arrival = Arrival {
+            generation,
+            has_stayed_attached,
+            ..Arrival::default()
+        };
+        match self.arrival() {
+            Some(earlier) if earlier.generation <= generation => Ok(()),
+            _ => write_json(&self.state_dir.join(ARRIVAL_FILE), &arrival),
+        }
+    }
+
+    pub(crate) fn update_arrival(&self, change: impl FnOnce(&mut Arrival)) -> Result<()> {
+        let Some(before) = self.arrival() else {
+            return Ok(());
+        };
+        let mut arrival = before;
+        change(&mut arrival);
+        if arrival == before {
+            return Ok(());
+        }
+        write_json(&self.state_dir.join(ARRIVAL_FILE), &arrival)
+    }
+
+    pub(crate) fn forget_arrival(&self) {
+        self.remove(ARRIVAL_FILE);
+    }
+
+    /// The record of the peer with this node ID. DRBD 8.4 has no node IDs, and its peer counts as 0.
+    pub(crate) fn of_peer(&self, node_id: u32) -> PeerGeneration {
+        self.peers().get(&node_id).copied().unwrap_or_default()
+    }
+
+    /// Records that these peers have had at least `generation`.
+    pub(crate) fn record_peers(&self, node_ids: &[u32], generation: u64) -> Result<()> {
+        self.update_peers(node_ids, |peer| {
+            if generation > peer.had {
+                peer.had = generation;
+                // The peer has caught up that far, even if no process has seen that.
+                peer.alone_since = peer.alone_since.map(|since| since.max(generation));
+            }
+        })
+    }
+
+    /// Records [`PeerGeneration::is_disk_lost`].
+    pub(crate) fn record_lost_disk(&self, node_id: u32, generation: u64) -> Result<()> {
+        self.update_peers(&[node_id], |peer| {
+            (peer.lost_at, peer.is_disk_lost) = (generation, true);
+        })
+    }
+
+    /// Records [`PeerGeneration::lost_at`].
+    pub(crate) fn record_peers_out_of_sync(&self, node_ids: &[u32], generation: u64) -> Result<()> {
+        self.update_peers(node_ids, |peer| peer.lost_at = generation)
+    }
+
+    /// Records [`PeerGeneration::alone_since`], unless an earlier one still holds.
+    pub(crate) fn record_alone_since(&self, node_ids: &[u32], generation: u64) -> Result<()> {
+        self.update_peers(node_ids, |peer| {
+            peer.alone_since = peer.alone_since.or(Some(generation))
+        })
+    }
+
+    /// Forgets what holds only until the peer is UpToDate again.
+    pub(crate) fn record_caught_up(&self, node_id: u32) -> Result<()> {
+        let known = self.of_peer(node_id);
+        if known.alone_since.is_none() && !known.is_disk_lost {
+            return Ok(());
+        }
+        self.update_peers(&[node_id], |peer| {
+            (peer.alone_since, peer.is_disk_lost) = (None, false);
+        })
+    }
+
+    fn update_peers(&self, node_ids: &[u32], change: impl Fn(&mut PeerGeneration)) -> Result<()> {
+        let before = self.peers();
+        let mut peers = before.clone();
+        for node_id in node_ids {
+            change(peers.entry(*node_id).or_default());
+        }
+        if peers == before {
+            return Ok(());
+        }
+        write_json(&self.state_dir.join(PEERS_FILE), &peers)
+    }
+
+    /// Forgets the peers' generations, because this replica is overwritten, and the data that they
+    /// describe may have been given up.
+    pub(crate) fn forget_peers(&self) {
+        self.remove(PEERS_FILE);
+    }
+
+    fn peers(&self) -> BTreeMap<u32, PeerGeneration> {
+        let peers = read_json(&self.state_dir.join(PEERS_FILE));
+        peers.ok().flatten().unwrap_or_default()
+    }
+
+    /// An error is ignored, because a record that stays costs at most a full resync.
+    fn remove(&self, file: &str) {
+        if fs::remove_file(self.state_dir.join(file)).is_ok() {
+            let _ = fs::File::open(&self.state_dir).and_then(|dir| dir.sync_all());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn uncompared_arrival_outlasts_later_generations_and_peers_never_go_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let records = Generations {
+            state_dir: dir.path().into(),
+            volume: 0,
+        };
+        for (found, recorded) in [(9, 9), (12, 9), (7, 7)] {
+            records.record_arrival(found, false).unwrap();
+            assert_eq!(records.arrival().unwrap().generation, recorded);
+        }
+        records.record_peers(&[0], 9).unwrap();
+        records.record_peers(&[0, 1], 5).unwrap();
+        assert_eq!([0, 1, 2].map(|id| records.of_peer(id).had), [9, 5, 0]);
+    }
+
+    #[test]
+    fn loss_of_a_peer_that_was_out_of_sync_counts_only_against_a_disk_that_was_detached() {
+        let known = PeerGeneration {
+            had: 4,
+            lost_at: 9,
+            ..PeerGeneration::default()
+        };
+        let exceeds = |generation, has_stayed_attached| {
+            known.exceeds(Arrival {
+                generation,
+                has_stayed_attached,
+                ..Arrival::default()
+            })
+        };
+        assert!(exceeds(8, false) && exceeds(3, true));
+        assert!(!exceeds(9, false) && !exceeds(4, true));
+    }
+
+    #[test]
+    fn only_a_replica_beyond_the_superblock_in_flight_has_passed_a_node_that_started_alone() {
+        let is_passed_by = |alone_since, generation| {
+            let arrival = Arrival {
+                generation,
+                ..Arrival::default()
+            };
+            PeerGeneration {
+                alone_since,
+                ..PeerGeneration::default()
+            }
+            .is_passed_by(arrival)
+        };
+        assert!(is_passed_by(Some(7), 9));
+        assert!(!is_passed_by(Some(7), 8));
+        assert!(!is_passed_by(None, 99));
+    }
+}
