@@ -2,15 +2,15 @@
 
 use std::path::Path;
 
+use ha_core::stored;
 use ha_failover::{Placement, Resource, Result};
 
 use crate::base::system;
 use crate::protocol::Applied;
 
-/// No resource has this name.
-pub(crate) const DIRECTORY: &str = ".config";
+pub(crate) const DIRECTORY: &str = stored::CONFIGURATION_DIR;
 
-pub(crate) const RECORD: &str = "applied.json";
+pub(crate) const RECORD: &str = stored::APPLIED.name;
 
 /// Returns `None` also for a damaged record, so that `apply` can replace it. The planners learn of the damage from
 /// [`NodeConfig::is_record_damaged`](crate::protocol::NodeConfig::is_record_damaged).
@@ -34,7 +34,7 @@ pub(crate) fn last_used(state_dir: &Path) -> Option<Placement> {
     let mut copies = Vec::from_iter(
         system::entries(state_dir)
             .into_iter()
-            .map(|dir| dir.join("placement.toml")),
+            .map(|dir| dir.join(stored::LAST_PLACEMENT.name)),
     );
     copies.sort_by_cached_key(|copy| copy.metadata().and_then(|m| m.modified()).ok());
     copies

@@ -10,6 +10,7 @@ pub mod planner;
 pub mod secret;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim;
+pub mod stored;
 
 pub use base::{
     clock, done, duration, error, exit, exit_status, finding, human, one_line, remedy, runtime,

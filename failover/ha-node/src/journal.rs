@@ -29,12 +29,13 @@ use serde_json::Value;
 
 use ha_core::error::{Error, ErrorKind, Result};
 use ha_core::model::facts::OpenOperation;
+use ha_core::stored;
 
 use ha_core::exec::journal::open_records;
 pub use ha_core::exec::journal::{Entry, HistoryEntry, PastStep, Record, history, open_operation};
 pub use log::OperationLog;
 
-const FILE: &str = "journal.jsonl";
+const FILE: &str = stored::JOURNAL.name;
 /// No operation starts in a file of this size.
 const LIMIT: u64 = 4 << 20;
 /// How many files are kept in addition to the current one.

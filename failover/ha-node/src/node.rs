@@ -59,6 +59,7 @@ use ha_core::model::facts::Facts;
 use ha_core::model::request::{Armed, Request};
 use ha_core::placement::{Local, Placement, Resource};
 use ha_core::secret::Channel;
+use ha_core::stored;
 
 pub use ha_core::clock::wall_clock;
 pub use timed_call::LATE;
@@ -80,15 +81,15 @@ pub use space::{SpaceReport, SpaceRow};
 pub use state_files::purge_secrets;
 
 /// Where a takeover sets its [`marker`] for the kernel's fence-peer handler.
-pub const FENCED_DIR: &str = "/run/ha-failover/fenced";
+pub const FENCED_DIR: &str = stored::FENCED.name;
 
 /// Where the kernel's split-brain handler writes its reports; deleted at the next boot, and when
 /// the nodes are connected again.
-pub const SPLIT_BRAIN_DIR: &str = "/run/ha-failover/split-brain";
+pub const SPLIT_BRAIN_DIR: &str = stored::SPLIT_BRAIN.name;
 
 /// Where the kernel's handler writes when a resync to this node ended; deleted at the next boot,
 /// and when another resync to it starts.
-pub const CURRENT_DIR: &str = "/run/ha-failover/current";
+pub const CURRENT_DIR: &str = stored::CURRENT.name;
 
 /// One resource on this node: observes its facts.
 ///

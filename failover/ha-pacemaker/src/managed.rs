@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{fs, thread};
 
 use drbd_conf::same_host;
+use ha_core::stored;
 use ha_failover::agent::FenceDecision;
 use ha_failover::pacemaker::OUTDATED;
 use ha_failover::runtime::resolve;
@@ -21,7 +22,7 @@ use crate::xml::{
 };
 
 /// The directory in which a node registers the resources that Pacemaker manages.
-pub const RUNTIME_DIR: &str = "/run/ha-failover/pacemaker";
+pub const RUNTIME_DIR: &str = stored::PACEMAKER.name;
 
 /// How long DRBD may wait until a lost peer is fenced. An operator may have to confirm it.
 const FENCING_TIMEOUT: Duration = Duration::from_secs(600);

@@ -231,3 +231,38 @@ fn placement_reference_shows_the_example_and_every_key() {
     }
     assert!(seen > 50, "{seen}");
 }
+
+#[test]
+fn page_of_stored_files_matches_their_table() {
+    use ha_core::stored::{self, Place};
+    let mut tables = String::new();
+    for files in stored::ALL.chunk_by(|a, b| a.place == b.place) {
+        let directory = match files[0].place {
+            Place::Node => "STATE",
+            Place::Configuration => "STATE/.config",
+            Place::Resource => "STATE/RESOURCE",
+            Place::Store => "MOUNT/.ha-failover",
+            Place::Runtime => "/run/ha-failover",
+        };
+        tables += &format!(
+            "\n## `{directory}`\n\n| file | content | lifetime | if it is unreadable |\n|---|---|---|---|\n"
+        );
+        for file in files {
+            let name = file.name.trim_start_matches("/run/ha-failover/");
+            let version = file.version.map(|version| format!(", version {version}"));
+            tables += &format!(
+                "| `{name}`{} | {} | {} | {} |\n",
+                version.unwrap_or_default(),
+                file.content,
+                file.lifetime,
+                file.if_unreadable
+            );
+        }
+    }
+    testkit::golden::check_section(
+        "docs/reference/files.md",
+        "<!-- files: begin -->\n",
+        "<!-- files: end -->\n",
+        tables + "\n",
+    );
+}

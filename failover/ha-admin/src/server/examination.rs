@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use ha_core::model::readiness;
+use ha_core::stored;
 use ha_failover::{Code, Facts, Finding, LastDrill, Resource, Result, Severity, status};
 use ha_node::node::managers::{Store, conflicts};
 use node_ops::program::{self, Ended};
@@ -21,7 +22,7 @@ use crate::model::examination::{Examination, Tick, Units};
 use crate::model::files::{Files, SAFE_FENCING};
 use crate::model::named::BACKUP_DIR;
 
-const TICKS: &str = "ticks.json";
+const TICKS: &str = stored::TICKS.name;
 
 /// The items of a damaged file are open again.
 fn ticks(local: &Local) -> Result<BTreeMap<String, Tick>> {

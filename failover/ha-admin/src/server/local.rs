@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use ha_core::stored;
 use ha_failover::facts::Drbd;
 use ha_failover::{
     Cluster, ErrorKind, Event, EventKind, Facts, Finding, Lock, Placement, Request, Result,
@@ -56,7 +57,7 @@ impl Local {
     /// Keeps other sessions from changing the configuration.
     pub(super) fn lock(&mut self) -> Result<()> {
         if self.lock.is_none() {
-            let dir = runtime::resolve("admin");
+            let dir = runtime::resolve(stored::ADMIN_LOCK.name);
             node_ops::files::make_dirs(&dir, node_ops::files::PRIVATE_DIR)
                 .context("cannot lock the configuration")?;
             let lock = when_unlocked(|| Lock::take(&dir, "a configuration change"));

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use ha_core::stored;
 use ha_failover::{Resource, Result};
 use nix::unistd::Group;
 use toml_edit::{DocumentMut, Table};
@@ -18,7 +19,7 @@ use crate::model::named::{
     Version,
 };
 
-const RECORD: &str = "common-files.json";
+const RECORD: &str = stored::COMMON_FILES.name;
 
 pub(super) fn read_file(path: &Path) -> Result<Option<NamedFile>> {
     let meta = match path.metadata() {

@@ -3,13 +3,14 @@
 use std::path::Path;
 
 use ha_core::model::records::ledger::STORE_DIR;
+use ha_core::stored;
 use node_ops::files;
 
 use super::state_files::{read_json, remove};
 use crate::error::{Error, Result};
 use crate::host::FailedNodes;
 
-const FILE: &str = "unwell.json";
+const FILE: &str = stored::UNWELL.name;
 
 /// A list that cannot be read rules out no node.
 pub(super) fn read(mount: &Path) -> FailedNodes {

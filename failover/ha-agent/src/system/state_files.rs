@@ -9,6 +9,7 @@ use std::time::Duration;
 use bounded_read::Limit;
 use ha_arbiter::etcd::Known;
 use ha_arbiter::quorum::Counted;
+use ha_core::stored;
 use ha_failover::agent;
 use ha_failover::preflight::reserve;
 use ha_failover::runtime::resolve;
@@ -20,12 +21,12 @@ use crate::error::{Error, Result};
 use crate::host::FlapCounts;
 
 /// Has a file for each store with the time of its last renewal.
-const RENEWALS: &str = "/run/ha-failover/agent";
+const RENEWALS: &str = stored::RENEWALS.name;
 
-const FLAPS: &str = "agent-held.json";
-const VOTE: &str = "agent-counted.json";
-const ABANDONED: &str = "arbiter-abandoned";
-const DISK_FAILED: &str = "disk-failed";
+const FLAPS: &str = stored::AGENT_HELD.name;
+const VOTE: &str = stored::AGENT_COUNTED.name;
+const ABANDONED: &str = stored::ARBITER_ABANDONED.name;
+const DISK_FAILED: &str = stored::DISK_FAILED.name;
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Known")]

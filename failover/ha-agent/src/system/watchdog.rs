@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use ha_core::stored;
 use ha_failover::placement::Watchdog as Mode;
 use ha_failover::runtime::resolve;
 use ha_failover::{Cluster, Resource};
@@ -20,7 +21,7 @@ use crate::runtime::{locked, now, spawn};
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Exists while the device is armed.
-const ARMED: &str = "/run/ha-failover/watchdog.json";
+const ARMED: &str = stored::WATCHDOG.name;
 
 pub(crate) struct Watchdog {
     shared: Arc<Mutex<Shared>>,

@@ -1,6 +1,7 @@
 //! Reserved space in a resource's state directory, so that a failover can be recorded on a full
 //! file system.
 
+use crate::stored;
 use std::error::Error;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -9,7 +10,7 @@ use std::{fs, io};
 use nix::fcntl::posix_fallocate;
 use nix::sys::statvfs::statvfs;
 
-const FILE: &str = ".reserved-space";
+const FILE: &str = stored::RESERVED_SPACE.name;
 
 /// Bytes reserved for each resource: the journal records and ledgers of several failovers.
 pub const SIZE: u32 = 256 << 10;

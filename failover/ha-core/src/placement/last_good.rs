@@ -13,8 +13,9 @@ use bounded_read::Limit;
 
 use super::{DEFAULT_PATH, Local, Placement};
 use crate::base::error::{Error, ErrorKind, Result};
+use crate::stored;
 
-const FILE: &str = "placement.toml";
+const FILE: &str = stored::LAST_PLACEMENT.name;
 /// Precedes the path of the original in a copy.
 const ORIGIN: &str = "\n# Copied by failover from ";
 

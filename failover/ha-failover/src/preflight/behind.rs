@@ -8,8 +8,9 @@ use ha_core::files::{read_json, write_json};
 use ha_core::finding::{Code, Finding, Severity};
 use ha_core::placement::Resource;
 use ha_core::remedy::{Subcommand as Run, advice};
+use ha_core::stored;
 
-const FILE: &str = "behind.json";
+const FILE: &str = stored::BEHIND.name;
 
 /// Reads this node's list.
 #[must_use]

@@ -13,8 +13,9 @@ use ha_core::files::{make_dirs, read_json, write_json};
 use ha_core::finding::Finding;
 use ha_core::model::preflight::Reuse;
 use ha_core::runtime;
+use ha_core::stored;
 
-const DIR: &str = "/run/ha-failover/preflight";
+const DIR: &str = stored::PREFLIGHT_CACHE.name;
 
 /// Seconds until a pass expires.
 const PASS_LASTS: u64 = 300;

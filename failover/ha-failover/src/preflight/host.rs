@@ -21,6 +21,7 @@ use ha_core::model::preflight::Published;
 use ha_core::placement::{ClientNetwork, Resource};
 use ha_core::remedy::{Subcommand as Run, advice};
 use ha_core::reserve;
+use ha_core::stored;
 use ha_node::node::mount_checks;
 use ha_node::node::probe::{self, NetworkFault};
 
@@ -52,7 +53,7 @@ impl<'a> Host<'a> {
             |path: &Path| unusable(path, access(path, AccessFlags::W_OK).map_err(Into::into));
         (self.unwritable.clone())
             .or_else(|| writable(&dir))
-            .or_else(|| writable(&dir.join("journal.jsonl")))
+            .or_else(|| writable(&dir.join(stored::JOURNAL.name)))
             .or_else(|| unusable(&dir, reserve::keep(&dir)))
     }
 

@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use ha_container::{MountEntry, Usage, command_words, is_command};
+use ha_core::stored;
 use lxc_rs::ConfigFile;
 
 use super::report::Subject;
@@ -15,7 +16,7 @@ use ha_core::files::read_json;
 use ha_core::model::preflight::{Published, Requirements, Setting};
 use ha_core::placement::Resource;
 
-const FILE: &str = "requirements.json";
+const FILE: &str = stored::REQUIREMENTS.name;
 
 /// The mount options that decide whether a source must exist. Others may hold credentials.
 const MOUNT_OPTIONS: [&str; 6] = [

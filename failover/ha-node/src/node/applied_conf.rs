@@ -13,8 +13,9 @@ use super::conf::{ConfFile, NodeConf};
 use crate::state::change::{self, AppliedConfig, Generation};
 use ha_core::files::{read_json, write_json};
 use ha_core::model::facts::Facts;
+use ha_core::stored;
 
-const SUPERSEDED: &str = "superseded-generation.json";
+const SUPERSEDED: &str = stored::SUPERSEDED_GENERATION.name;
 
 impl Node {
     /// The last applied generation and its settings, if an edit has changed them and no edit has been in effect.

@@ -20,8 +20,9 @@ use ha_core::error::chain;
 use ha_core::files::{read_json, write_json};
 use ha_core::model::facts::{BackingDisk, Disk, DiskMismatch, Drbd};
 use ha_core::model::records::ledger::Ledger;
+use ha_core::stored;
 
-const FILE: &str = "disks.json";
+const FILE: &str = stored::DISKS.name;
 
 /// The start of a device, up to the end of the first Btrfs superblock.
 const HEAD: usize = 68 << 10;

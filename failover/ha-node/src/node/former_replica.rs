@@ -18,8 +18,9 @@ use ha_core::exec::world::World;
 use ha_core::files::{read_json, write_json};
 use ha_core::model::records::guards::GuardEvent;
 use ha_core::model::records::ledger::Backing;
+use ha_core::stored;
 
-const FILE: &str = "wiped.json";
+const FILE: &str = stored::WIPED.name;
 /// The start of a device, up to the end of the first Btrfs superblock.
 const HEAD: usize = 68 << 10;
 /// `wipefs` clears only this.

@@ -13,6 +13,7 @@ use ha_core::done::Done;
 use ha_core::files::{make_dirs, read_json, write_json};
 use ha_core::placement::HookCommand;
 use ha_core::secret::Redactor;
+use ha_core::stored;
 use ha_core::{human, runtime};
 
 const ATTEMPTS: u32 = 3;
@@ -97,5 +98,5 @@ impl Operation<'_> {
 }
 
 fn results() -> PathBuf {
-    runtime::resolve("hooks")
+    runtime::resolve(stored::HOOKS.name)
 }

@@ -15,8 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use ha_core::files::{make_dirs, read_json, write_json};
 use ha_core::runtime;
+use ha_core::stored;
 
-const FILE: &str = "/run/ha-failover/quiet.json";
+const FILE: &str = stored::QUIET_CACHE.name;
 
 /// What changed later than this before a look may change again without getting another time.
 const SETTLED: Duration = Duration::from_secs(2);

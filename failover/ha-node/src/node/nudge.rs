@@ -15,9 +15,10 @@ use super::step::{Performed, failed};
 use crate::node::Records;
 use ha_core::done::Failure;
 use ha_core::runtime;
+use ha_core::stored;
 
 /// Has a file for each volume whose resync may have been paused here.
-const NOTES: &str = "/run/ha-failover/paused";
+const NOTES: &str = stored::PAUSED.name;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 

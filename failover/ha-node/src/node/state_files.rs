@@ -19,8 +19,9 @@ use ha_core::model::records::guards::GuardEvent;
 use ha_core::model::records::ledger::Ledger;
 use ha_core::placement::{self, Local};
 use ha_core::runtime;
+use ha_core::stored;
 
-const TIMINGS: &str = "timings.json";
+const TIMINGS: &str = stored::TIMINGS.name;
 
 pub(super) fn minors_of(drbd: Option<&Drbd>) -> BTreeSet<u32> {
     let volumes = drbd.iter().flat_map(|drbd| drbd.volumes.values());

@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use ha_core::placement::Resource;
+use ha_core::stored;
 
 /// The name of the file with this node's copy of the arbiter's record. [`noted`] returns its path.
-pub const ARBITER_RECORD_FILE: &str = "arbiter.json";
+pub const ARBITER_RECORD_FILE: &str = stored::ARBITER.name;
 
 /// Returns the path of this node's copy of the arbiter's record. Intended for `failover-agent`.
 #[must_use]
@@ -16,7 +17,7 @@ pub fn noted(state_dir: &Path, resource: &str) -> PathBuf {
 /// Returns the path of the file that puts a resource in manual mode. Intended for `failover-agent`.
 #[must_use]
 pub fn by_hand(state_dir: &Path, resource: &str) -> PathBuf {
-    state_dir.join(resource).join("by-hand")
+    state_dir.join(resource).join(stored::BY_HAND.name)
 }
 
 /// Whether the resource has an arbiter's record, but this node has no copy of it and is not in

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::lock;
 use ha_core::files::read_json;
 use ha_core::runtime;
+use ha_core::stored;
 
 /// The fields of `applied.json` that show whether a configuration change is unfinished.
 #[derive(Deserialize)]
@@ -44,7 +45,7 @@ fn read_applied_record<T: DeserializeOwned>(state_dir: &Path) -> Option<T> {
 /// Whether a command that changes the configuration is running, which shows in its holding the
 /// configuration's lock.
 fn is_admin_command_running() -> bool {
-    lock::find_holder(&runtime::resolve("admin")).is_some()
+    lock::find_holder(&runtime::resolve(stored::ADMIN_LOCK.name)).is_some()
 }
 
 /// Returns the containers whose move out of `lxcpath` was interrupted, each with its destination.

@@ -10,6 +10,7 @@ use ha_core::error::Result;
 use ha_core::files::{read_json, write_json};
 use ha_core::model::records::checks::{Affected, CheckKind, CheckSummary};
 use ha_core::model::records::ledger::STORE_DIR;
+use ha_core::stored;
 
 /// The result of a completed check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,5 +122,9 @@ pub(crate) fn last_check_summaries(mount: &Path) -> Vec<CheckSummary> {
 }
 
 fn check_record_path(mount: &Path, kind: CheckKind) -> PathBuf {
-    mount.join(STORE_DIR).join(format!("{kind}.json"))
+    let file = match kind {
+        CheckKind::Verify => stored::VERIFY,
+        CheckKind::Scrub => stored::SCRUB,
+    };
+    mount.join(STORE_DIR).join(file.name)
 }

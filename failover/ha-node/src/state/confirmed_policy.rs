@@ -9,8 +9,9 @@ use std::path::PathBuf;
 use node_ops::files;
 
 use ha_core::runtime;
+use ha_core::stored;
 
-const DIR: &str = "/run/ha-failover/confirmed-policy";
+const DIR: &str = stored::CONFIRMED_POLICY.name;
 
 fn dir(resource: &str) -> PathBuf {
     runtime::resolve(DIR).join(resource)

@@ -18,12 +18,13 @@ use node_ops::files;
 
 use ha_core::model::records::damage::{Damage, DamageReason};
 use ha_core::runtime;
+use ha_core::stored;
 
 /// The runtime directory with links to the files that record that a replica may be damaged.
-pub const DIR: &str = "/run/ha-failover/damaged";
+pub const DIR: &str = stored::DAMAGED_LINKS.name;
 /// The name of the file, in a resource's state directory, that records that its replica may be
 /// damaged.
-pub(crate) const VERDICT_FILE: &str = "damaged";
+pub(crate) const VERDICT_FILE: &str = stored::DAMAGED.name;
 /// How long the file by which [`veto`] notes a refused resync stays valid for [`take_veto`]. DRBD
 /// calls `fence-peer` right after it has dropped a connection, so an older file belongs to another
 /// disconnect.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use ha_core::error::Result;
 use ha_core::files::{read_json, write_json};
 use ha_core::placement::{Fence, Resource, fnv1a};
+use ha_core::stored;
 
 /// A drill that ran to its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +36,7 @@ fn fence_settings_digest(fence: &Fence) -> Option<u64> {
 }
 
 fn drill_record_path(state_dir: &Path, resource: &str) -> PathBuf {
-    state_dir.join(resource).join("drill.json")
+    state_dir.join(resource).join(stored::DRILL.name)
 }
 
 impl LastDrill {

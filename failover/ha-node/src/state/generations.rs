@@ -19,10 +19,11 @@ use serde::{Deserialize, Serialize};
 use ha_core::error::{Error, ErrorKind, Result};
 use ha_core::files::{make_dirs, read_json, write_json};
 use ha_core::runtime;
+use ha_core::stored;
 
-const LOCATIONS_DIR: &str = "/run/ha-failover/generations";
-const ARRIVAL_FILE: &str = "arrival.json";
-const PEERS_FILE: &str = "peer-generations.json";
+const LOCATIONS_DIR: &str = stored::GENERATION_LOCATIONS.name;
+const ARRIVAL_FILE: &str = stored::ARRIVAL.name;
+const PEERS_FILE: &str = stored::PEER_GENERATIONS.name;
 
 /// What this node knows of a peer's Btrfs generation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

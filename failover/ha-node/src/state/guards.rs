@@ -32,12 +32,13 @@ use ha_core::model::records::guards::{
     DamageSuspicion, GuardEvent, Guards, Transition, UnreplicatedWrites,
 };
 use ha_core::runtime;
+use ha_core::stored;
 pub(crate) use unjudged::Segment;
 
 /// The runtime directory with the links to each resource's [`AHEAD_OF_PEER_FILE`]. A link alone
 /// already marks the replica as having writes that its peer lacks, even while the file is missing.
-pub(crate) const AHEAD_OF_PEER_LINKS_DIR: &str = "/run/ha-failover/ahead";
-const AHEAD_OF_PEER_FILE: &str = "ahead.json";
+pub(crate) const AHEAD_OF_PEER_LINKS_DIR: &str = stored::AHEAD_LINKS.name;
+const AHEAD_OF_PEER_FILE: &str = stored::AHEAD.name;
 
 /// The content of [`AHEAD_OF_PEER_FILE`]. The file exists while this replica has writes that its
 /// peer lacks.

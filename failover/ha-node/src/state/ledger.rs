@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use ha_core::error::{Error, ErrorKind, Result};
 use ha_core::files::{make_dirs, read_versioned, write_json};
 use ha_core::model::records::ledger::{FORMAT_VERSION, Ledger};
+use ha_core::stored;
 use node_ops::files;
 
 /// The name of the file that keeps a copy of the ledger when the store's metadata is wiped.
-const WIPED_LEDGER_FILE: &str = "ledger.json.wiped";
-const LEDGER_FILE: &str = "ledger.json";
+const WIPED_LEDGER_FILE: &str = stored::WIPED_LEDGER.name;
+const LEDGER_FILE: &str = stored::LEDGER.name;
 
 /// The state directory of one resource on this node.
 #[derive(Clone, Debug)]

@@ -14,6 +14,7 @@ use nix::unistd::Pid;
 
 use ha_core::error::{Error, ErrorKind, Result};
 use ha_core::model::records::lock::Working;
+use ha_core::stored;
 
 /// The lock of a resource on this node, held until dropped. The kernel releases the lock when the
 /// process ends.
@@ -24,7 +25,7 @@ pub struct Lock {
 }
 
 /// The name of the lock file in a resource's state directory.
-const LOCK_FILE_NAME: &str = "lock";
+const LOCK_FILE_NAME: &str = stored::LOCK.name;
 
 impl Lock {
     /// Returns the path of the lock file in the state directory `dir`. A process that takes the

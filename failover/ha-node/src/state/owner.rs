@@ -12,12 +12,13 @@ use super::store_reserve;
 use ha_core::error::{Error, ErrorKind, Result};
 use ha_core::files::{full, read_json, read_versioned, write_json};
 use ha_core::model::records::ledger::{FORMAT_VERSION, OwnerRecord, STORE_DIR};
+use ha_core::stored;
 
 /// The file name of [`OwnerRecord`] in [`STORE_DIR`].
-pub const OWNER_FILE: &str = "owner.json";
+pub const OWNER_FILE: &str = stored::OWNER.name;
 
 /// The name under which a damaged owner record is kept when a new record replaces it.
-pub(super) const DAMAGED_OWNER_FILE: &str = "owner.json.damaged";
+pub(super) const DAMAGED_OWNER_FILE: &str = stored::DAMAGED_OWNER.name;
 
 /// Reads the record of a mounted store; `None` if it has none.
 ///

@@ -18,9 +18,10 @@ use std::time::{Duration, SystemTime};
 use node_ops::files;
 
 use ha_core::secret::nonce;
+use ha_core::stored;
 
 /// The runtime directory with the markers of unconfirmed resyncs.
-pub const UNCONFIRMED_RESYNC_DIR: &str = "/run/ha-failover/unconfirmed";
+pub const UNCONFIRMED_RESYNC_DIR: &str = stored::UNCONFIRMED.name;
 
 /// What a marker waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

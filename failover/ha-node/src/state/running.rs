@@ -13,6 +13,7 @@ use node_ops::files;
 use ha_core::error::{Error, ErrorKind, Result};
 use ha_core::files::make_dirs;
 use ha_core::runtime;
+use ha_core::stored;
 
 /// The file that names the process which does one job for a resource.
 #[derive(Debug)]
@@ -24,17 +25,17 @@ pub struct PidFile {
 impl PidFile {
     /// The file of the detached helper that exchanges confirmations.
     pub fn of_exchange(resource: &str) -> Self {
-        Self::new(runtime::resolve("/run/ha-failover/exchanges"), resource)
+        Self::new(runtime::resolve(stored::EXCHANGES.name), resource)
     }
 
     /// The file of the detached helper that waits for a reconnect.
     pub(crate) fn of_reconnect_watch(resource: &str) -> Self {
-        Self::new(runtime::resolve("/run/ha-failover/reconnects"), resource)
+        Self::new(runtime::resolve(stored::RECONNECTS.name), resource)
     }
 
     /// The file of the command that is promoting.
     pub fn of_promotion(resource: &str) -> Self {
-        Self::new(runtime::resolve("/run/ha-failover/promoting"), resource)
+        Self::new(runtime::resolve(stored::PROMOTING.name), resource)
     }
 
     fn new(dir: PathBuf, resource: &str) -> Self {

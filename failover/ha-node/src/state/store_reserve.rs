@@ -5,6 +5,7 @@
 //! metadata space. The pieces are released one at a time, because a container may use up what was
 //! released.
 
+use ha_core::stored;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use confined_fs::Dir;
 use nix::sys::statvfs::statvfs;
 use node_ops::files;
 
-const RESERVE_FILE_NAME: &str = "room-for-the-next-owner";
+const RESERVE_FILE_NAME: &str = stored::STORE_RESERVE.name;
 const DATA_RESERVE_BYTES: i64 = 256 << 10;
 const METADATA_PIECE_BYTES: u64 = 1 << 20;
 const MAX_METADATA_PIECES: u64 = 16;

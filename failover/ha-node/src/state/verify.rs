@@ -17,6 +17,7 @@
 //!
 //! Only DRBD's usermode helper needs this module.
 
+use ha_core::stored;
 use std::fs;
 use std::io::ErrorKind;
 use std::net::IpAddr;
@@ -26,7 +27,7 @@ use node_ops::files;
 
 /// The runtime directory in which DRBD's `out-of-sync` handler records that an online verify has
 /// found differences.
-pub const DIR: &str = "/run/ha-failover/differs";
+pub const DIR: &str = stored::DIFFERS.name;
 
 /// The file name of a record for which DRBD named no peer. Such a record may concern any peer.
 const UNKNOWN_PEER_FILE_NAME: &str = "any";

@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 use crate::base::human;
 use crate::base::remedy::{Advice, Subcommand as Run, advice};
 use crate::model::records::ledger::STORE_DIR;
+use crate::stored;
 
 /// The directory of the job records, in [`STORE_DIR`].
-pub const BACKUP_RECORDS_DIR: &str = "backups";
+pub const BACKUP_RECORDS_DIR: &str = stored::BACKUPS.name;
 
 /// The kind of job that sends backups to the target.
 pub const SEND_JOB: &str = "send";

@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use ha_core::error::Result;
 use ha_core::files::{make_dirs, read_json, write_json};
+use ha_core::stored;
 
-const FILE: &str = "disarmed.json";
+const FILE: &str = stored::DISARMED.name;
 
 /// The record that an operator has paused automatic failover.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

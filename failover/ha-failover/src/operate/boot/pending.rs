@@ -7,10 +7,11 @@ use node_ops::files;
 
 use ha_core::model::request::Request;
 use ha_core::runtime;
+use ha_core::stored;
 use ha_node::node::Node;
 
 /// Has a file for each resource with an unfinished boot. Its content is [`last_intervention`] at that boot.
-const PENDING: &str = "/run/ha-failover/boot-pending";
+const PENDING: &str = stored::BOOT_PENDING.name;
 
 pub(super) fn marker(name: &str) -> PathBuf {
     runtime::resolve(PENDING).join(name)

@@ -15,9 +15,10 @@ use ha_core::done::Done;
 use ha_core::error::chain;
 use ha_core::files::{read_json, write_json};
 use ha_core::model::facts::{Disk, Drbd};
+use ha_core::stored;
 
 /// The file in the state directory with each volume's generation from before an unconfirmed resync.
-const BEFORE_RESYNC_FILE: &str = "before-resync.json";
+const BEFORE_RESYNC_FILE: &str = stored::BEFORE_RESYNC.name;
 /// How many former generations DRBD 9 keeps.
 const HISTORY_LENGTH: usize = 32;
 

@@ -19,6 +19,7 @@ use ha_core::files::{make_dirs, write_json};
 use ha_core::model::records::checks::CheckKind;
 use ha_core::model::records::lock::Working;
 use ha_core::runtime;
+use ha_core::stored;
 
 /// How long a cancelled check may take to release the store.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -103,7 +104,7 @@ impl Records {
     }
 
     fn checks_dir(&self) -> PathBuf {
-        runtime::resolve("checks").join(&self.resource)
+        runtime::resolve(stored::CHECK_LOCKS.name).join(&self.resource)
     }
 
     fn cancel_request(&self) -> PathBuf {

@@ -18,6 +18,7 @@ use ha_core::model::records::checks::Affected;
 use ha_core::model::records::damage::{Damage, DamageReason};
 use ha_core::model::records::guards::GuardEvent;
 use ha_core::runtime;
+use ha_core::stored;
 
 impl Node {
     /// Records a verdict of damage for an unjudged segment, and lifts it if the segment is intact on
@@ -62,7 +63,7 @@ impl Node {
             return Ok(());
         };
         // The message stays in the log, and must not bring back a verdict that an operator has lifted.
-        let dir = runtime::resolve("checks").join(name);
+        let dir = runtime::resolve(stored::CHECK_LOCKS.name).join(name);
         let marker = dir.join(format!("suspected-{sequence}"));
         if marker.exists() {
             return Ok(());

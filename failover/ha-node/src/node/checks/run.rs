@@ -33,7 +33,7 @@ pub struct Run<'a> {
 impl std::fmt::Debug for Run<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Run")
-            .field("kind", &self.kind)
+            .field("rate", &self.rate)
             .finish_non_exhaustive()
     }
 }

@@ -14,9 +14,10 @@ use crate::node::step::{MIN_TIMEOUT, Performed, Retry, failed};
 use ha_core::done::Done;
 use ha_core::files::write_json;
 use ha_core::model::facts::Drbd;
+use ha_core::stored;
 
 /// Exists in the state directory while a peer may hold this node's confirmation.
-const FILE: &str = "had-fencing-policy";
+const FILE: &str = stored::HAD_FENCING_POLICY.name;
 
 impl Records {
     fn had_policy_file(&self) -> PathBuf {

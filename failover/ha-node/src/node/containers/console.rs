@@ -8,6 +8,7 @@ use node_ops::files;
 
 use ha_core::model::records::ledger::STORE_DIR;
 use ha_core::placement::Resource;
+use ha_core::stored;
 
 /// The size at which liblxc begins a new file. It keeps one older file.
 const LARGEST: u64 = 512 << 10;
@@ -15,7 +16,7 @@ const LARGEST: u64 = 512 << 10;
 /// The older and the present file of a container's console log. Either may be missing.
 #[must_use]
 pub fn console_logs(resource: &Resource, container: &str) -> [PathBuf; 2] {
-    let dir = resource.mount.join(STORE_DIR).join("console");
+    let dir = resource.mount.join(STORE_DIR).join(stored::CONSOLE.name);
     [".log.1", ".log"].map(|ending| dir.join(format!("{container}{ending}")))
 }
 

@@ -14,6 +14,7 @@ use crate::state::store_reserve;
 use ha_core::done::{Done, Failure};
 use ha_core::model::records::ledger::STORE_DIR;
 use ha_core::placement::is_plain_name;
+use ha_core::stored;
 
 impl Node {
     /// Whether a container must stay stopped. Reads the store, so it can block while I/O is suspended.
@@ -25,7 +26,7 @@ impl Node {
     }
 
     fn stop_markers(&self) -> PathBuf {
-        self.resource.mount.join(STORE_DIR).join("stopped")
+        self.resource.mount.join(STORE_DIR).join(stored::STOPS.name)
     }
 }
 
@@ -37,7 +38,7 @@ impl Records {
     }
 
     fn local_stop_markers(&self) -> PathBuf {
-        self.state.path().join("stopped")
+        self.state.path().join(stored::LOCAL_STOPS.name)
     }
 }
 

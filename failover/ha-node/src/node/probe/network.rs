@@ -10,9 +10,10 @@ use node_ops::{files, neighbour};
 use ha_core::error::{Error, ErrorKind, Result};
 use ha_core::placement::ClientNetwork;
 use ha_core::runtime;
+use ha_core::stored;
 
 /// Has a file for each bridge that was seen with an uplink.
-const HAD_UPLINK_DIR: &str = "/run/ha-failover/uplinks";
+const HAD_UPLINK_DIR: &str = stored::UPLINKS.name;
 
 /// Why a client network is unusable on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -22,11 +22,12 @@ use ha_core::files::{read_json, write_json};
 use ha_core::model::records::checks::Affected;
 use ha_core::model::records::damage::{Damage, DamageReason};
 use ha_core::runtime;
+use ha_core::stored;
 
 /// The runtime directory with links for each resource in which an online verify has begun a segment
 /// (a range of blocks), and has not yet judged the differences in it.
-pub(super) const UNJUDGED_VERIFY_DIR: &str = "/run/ha-failover/unjudged";
-const SEGMENT_FILE: &str = "unjudged.json";
+pub(super) const UNJUDGED_VERIFY_DIR: &str = stored::UNJUDGED_LINKS.name;
+const SEGMENT_FILE: &str = stored::UNJUDGED.name;
 
 /// The blocks that an online verify is comparing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -61,8 +62,9 @@ impl GuardFiles {
     /// an online verify has ended without judging the segment that it had begun.
     pub(crate) fn find_for_abandoned_verify(object: &str) -> Option<Self> {
         let files = Self::find_by_links_in(&[UNJUDGED_VERIFY_DIR], object)?;
-        let running_check =
-            lock::find_holder(&runtime::resolve("checks").join(files.resource_name()));
+        let running_check = lock::find_holder(
+            &runtime::resolve(stored::CHECK_LOCKS.name).join(files.resource_name()),
+        );
         running_check.is_none().then_some(files)
     }
 

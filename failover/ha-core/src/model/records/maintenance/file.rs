@@ -5,8 +5,9 @@ use std::path::Path;
 use super::Maintenance;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::files::{make_dirs, read_json, write_json};
+use crate::stored;
 
-const MAINTENANCE_FILE: &str = "maintenance.json";
+const MAINTENANCE_FILE: &str = stored::MAINTENANCE.name;
 
 impl Maintenance {
     /// Reads the record from a state directory; `None` if the node is not in maintenance.
