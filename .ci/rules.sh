@@ -41,8 +41,8 @@ rules() {
             ($0 p1 p2 p3) !~ /(change|tidy)\(/ { found() }
         { p3 = p2; p2 = p1; p1 = $0 }' 'failover/ha-node/src/node/*.rs' ':!failover/ha-node/src/node/'{armed,confirmation/exchange}.rs || failed=1
     forbid 'ha-core plans and executes without access to the host' \
-        '!tests && /(^|[^_a-z])(fs|process|net|env)::[a-zA-Z{]/ && !/net::\{?(Ip|SocketAddr)/ { found() }' \
-        'failover/ha-core/src/'{model,planner,exec,event}'*.rs' ':!failover/ha-core/src/model/records/maintenance/file.rs' || failed=1
+        '!tests && /(^|[^_a-z])(fs|process|net|env)::[a-zA-Z{]/ && !/net::\{?(Ip|SocketAddr)|process::id/ { found() }' \
+        'failover/ha-core/src/'{model,planner,exec,event}'*.rs' ':!failover/ha-core/src/model/records/'{maintenance/file,lock/process}.rs || failed=1
     # These crates write users' data: with private modes, exclusively, and never through a symbolic link.
     forbid 'a file or directory is created without node_ops::files' \
         '!tests && /File::create|(^|[^_])fs::(write|copy|create_dir)|DirBuilder|\.create(_new)?\(true\)/ { found() }' \

@@ -273,8 +273,10 @@ endpoints = ["http://10.0.254.1:2379"]
 
     fn config(placement: &str, change: impl FnOnce(&mut Facts)) -> Result<ArbiterConfig> {
         let placement = Placement::parse(placement, "test")?;
-        let mut facts = Facts::default();
-        facts.node = "node2".into();
+        let mut facts = Facts {
+            node: "node2".into(),
+            ..Facts::default()
+        };
         facts.conf.fencing = Some("resource-and-stonith".into());
         facts.conf.notices_within = Some(Duration::from_millis(20_500));
         change(&mut facts);

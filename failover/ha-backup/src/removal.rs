@@ -11,7 +11,7 @@ use btrfs_ops::filesystem_info;
 use node_ops::shown;
 
 use crate::catalogue::{Entry, State, newest, read_config};
-use crate::error::{Context, Error, ErrorKind, Result};
+use crate::error::{Context, Error, Result};
 use crate::repository::{Location, Repository};
 use crate::target::Target;
 

@@ -15,7 +15,7 @@ pub mod stored;
 pub use base::{
     clock, done, duration, error, exit, exit_status, finding, human, one_line, remedy, runtime,
 };
-#[cfg(any(test, feature = "files"))]
+#[cfg(any(test, feature = "host"))]
 pub use base::{files, reserve};
 pub use error::{Error, ErrorKind, Result};
 pub use model::request::{ReleaseOptions, Request};

@@ -36,7 +36,7 @@ mod compare;
 mod devices;
 mod fence;
 mod hooks;
-#[cfg(any(test, feature = "files"))]
+#[cfg(any(test, feature = "host"))]
 mod last_good;
 mod network;
 mod parse;
@@ -64,7 +64,7 @@ pub use devices::FenceDevice;
 pub use devices::is_public_parameter;
 pub use fence::FenceAction;
 pub use hooks::{HookCommand, Hooks};
-#[cfg(any(test, feature = "files"))]
+#[cfg(any(test, feature = "host"))]
 pub use last_good::keep;
 pub use network::{ClientNetwork, HttpUrl};
 pub use parse::is_plain_name;
@@ -383,7 +383,7 @@ pub struct ContainerSpec {
     )]
     pub start_delay: Duration,
     /// It is in the store and not in the placement file:
-    /// [`Cluster::hosting`](crate::Cluster::hosting).
+    /// `Cluster::hosting`.
     #[serde(skip)]
     pub guest: bool,
 }
@@ -496,7 +496,7 @@ impl Placement {
     ///
     /// [`ErrorKind::Placement`] with file, line and column for a syntax error, an unknown key, a
     /// wrong type or an impossible value; [`ErrorKind::Permission`] when the file may not be read.
-    #[cfg(any(test, feature = "files"))]
+    #[cfg(any(test, feature = "host"))]
     pub fn load(path: impl AsRef<Path>) -> Result<Self> {
         let path = path.as_ref();
         let text = bounded_read::read_text(path, bounded_read::Limit::CONFIG).map_err(|e| {

@@ -6,7 +6,7 @@
 //! [`Withheld`] does the same for logs and the values that were masked in configuration files.
 
 mod channel;
-#[cfg(any(test, feature = "files"))]
+#[cfg(any(test, feature = "host"))]
 mod file;
 mod withheld;
 

@@ -44,7 +44,7 @@ const PANICKED: u8 = 101;
 /// Runs `work` in a supervised child process, and returns its exit status in the parent only.
 ///
 /// The parent relays the child's output and abandons the child if a step hangs in the kernel past
-/// its deadline. Pass the [`Guard`] to [`Cluster::guarded`](crate::Cluster::guarded), so that
+/// its deadline. Pass the [`Guard`] to `Cluster::guarded`, so that
 /// operations announce their deadlines. `notify` runs in the parent.
 ///
 /// The child exits when `work` returns, or with status 101 if it panics. If a signal kills the

@@ -80,7 +80,7 @@ pub use snapshots::{relocated_snapshot_record, snapshot_directory, snapshot_name
 pub use space::{SpaceReport, SpaceRow};
 pub use state_files::purge_secrets;
 
-/// Where a takeover sets its [`marker`] for the kernel's fence-peer handler.
+/// Where a takeover sets its [`marker`](crate::state::marker) for the kernel's fence-peer handler.
 pub const FENCED_DIR: &str = stored::FENCED.name;
 
 /// Where the kernel's split-brain handler writes its reports; deleted at the next boot, and when
@@ -389,7 +389,7 @@ impl Node {
         self.snapshot()
     }
 
-    /// Like [`Node::drbd`], but reuses a dump that the same [`Cluster`](crate::Cluster) started
+    /// Like [`Node::drbd`], but reuses a dump that the same `Cluster` started
     /// after `since`.
     ///
     /// # Errors

@@ -10,6 +10,7 @@
 )]
 
 mod exit_statuses;
+mod failover_library;
 #[cfg(feature = "tools")]
 mod tools_library;
 

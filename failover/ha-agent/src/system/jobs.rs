@@ -10,7 +10,6 @@ use ha_failover::{
 };
 use ha_node::fence;
 use ha_node::node::probe::{self, StoreFault};
-use ha_node::state::lock;
 
 use super::catalog::{Catalog, Entry};
 use super::exits::Exits;
@@ -241,7 +240,7 @@ fn interrupt_command(node: &Node, only_hung: bool) {
         .working()
         .filter(|working| !is_own(&working.pid));
     if let Some(working) =
-        working.filter(|working| (!only_hung || lock::is_hung(working)) && lock::interrupt(working))
+        working.filter(|working| (!only_hung || working.is_hung()) && working.interrupt())
     {
         let (resource, command) = (&node.resource().name, working.command);
         tracing::warn!(%resource, "asked `failover {command}` (process {}) to end: it blocks the recovery", working.pid);

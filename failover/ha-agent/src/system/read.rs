@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use ha_failover::disarmed::Disarmed;
 use ha_failover::{Maintenance, Node, agent};
-use ha_node::state::lock;
 
 use super::catalog::Catalog;
 use super::events::Events;
@@ -150,7 +149,7 @@ pub(super) fn foreign_command(node: &Node) -> Option<String> {
     let working = node
         .records()
         .working()
-        .filter(|working| !is_own(&working.pid) && !lock::is_hung(working));
+        .filter(|working| !is_own(&working.pid) && !working.is_hung());
     working.map(|working| working.command)
 }
 

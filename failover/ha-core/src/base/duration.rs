@@ -21,7 +21,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     millis.map(Duration::from_millis).ok_or_else(wrong)
 }
 
-/// Prints a duration in the format that [`parse`] reads.
+/// Prints a duration in the format that the placement has.
 pub fn show(value: Duration) -> String {
     let ms = value.as_millis();
     if ms.is_multiple_of(1000) {

@@ -1,4 +1,4 @@
-//! Actions: the steps of plans, which a [`World`](crate::World) carries out.
+//! Actions: the steps of plans, which a [`World`](crate::exec::world::World) carries out.
 //!
 //! The table below is the only list of actions. A new action needs an entry there, an arm in
 //! `node/act.rs` for the real node, and one in `sim/act.rs` for the simulated one. Whether the

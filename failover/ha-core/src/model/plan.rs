@@ -104,7 +104,7 @@ pub(crate) fn waits<T: Ordered>(all: &[T], i: usize) -> impl Iterator<Item = usi
     before.filter_map(move |(at, before)| all.get(i)?.waits(before).then_some(at))
 }
 
-/// Steps in order, with the findings that do not prevent them. Only [`plan()`](crate::plan())
+/// Steps in order, with the findings that do not prevent them. Only [`plan()`](crate::planner::plan())
 /// creates one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -1,7 +1,7 @@
 //! The readiness table: what each finding about a node blocks.
 //!
 //! The checks that need only the configuration are here. Those that examine a host are in
-//! [`preflight`](crate::preflight), and those that need DRBD's state in the planner. `status`, `why`, `doctor`,
+//! `preflight`, and those that need DRBD's state in the planner. `status`, `why`, `doctor`,
 //! `drill`, the planners and the agent all ask [`Rule::of`] what a finding means for them.
 
 mod configuration;
@@ -47,7 +47,7 @@ pub enum CheckKind {
 }
 
 impl CheckKind {
-    /// All checks, in the order of [`View::checklist`](crate::status::View::checklist).
+    /// All checks, in the order of `View::checklist`.
     pub const ALL: &[Self] = &[
         Self::FenceDevice,
         Self::Requirements,

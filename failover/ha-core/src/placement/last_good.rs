@@ -31,7 +31,7 @@ impl Placement {
         Self::load_or_kept(path.as_ref(), only, &Local::default().state_dir)
     }
 
-    /// See [`Cluster::load_to_stop_resource`](crate::Cluster::load_to_stop_resource).
+    /// Like [`Placement::load_or_last`], but also accepts a copy that was made from another file.
     pub fn load_or_last_of(path: &Path, resource: &str) -> Result<Self> {
         Self::load_or_last(path, Some(resource)).or_else(|error| {
             let unusable = Some(error.chain());

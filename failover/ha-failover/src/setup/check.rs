@@ -29,7 +29,7 @@ pub struct Checked {
 }
 
 /// Checks the placement against drbd.conf, disks, mounts, containers, bridges and programs. With
-/// `others`, also queries the peers that have `ssh` set. Runs the [`preflight`] checks uncached.
+/// `others`, also queries the peers that have `ssh` set. Runs the [`preflight`](crate::preflight) checks uncached.
 /// Changes no configuration.
 ///
 /// # Errors

@@ -20,7 +20,7 @@ pub fn status(cluster: &Cluster, only: Option<&str>) -> Result<Vec<Status>> {
 }
 
 /// Like [`status`], for operators and monitoring systems: with the warnings of [`Status::warn`] and this node's
-/// [`preflight`] findings. Waits up to 2 s for the agent, and up to 8 s for the first test of a fence device.
+/// [`preflight`](crate::preflight) findings. Waits up to 2 s for the agent, and up to 8 s for the first test of a fence device.
 ///
 /// # Errors
 ///

@@ -1,4 +1,4 @@
-//! The node's part of the [confirmation](crate::confirmation): it starts the exchange, waits for it,
+//! The node's part of the confirmation: it starts the exchange, waits for it,
 //! and reads its results.
 
 mod exchange;
@@ -76,7 +76,7 @@ pub fn spawn_detached(helper: &Path, option: &str, object: &str) -> io::Result<(
     Ok(())
 }
 
-/// Runs the exchange for `object` to its end, or [watches](reconnects) for the need of one. `open`
+/// Runs the exchange for `object` to its end, or watches for the need of one. `open`
 /// returns the node for a resource name.
 pub fn run_exchange(
     object: &str,

@@ -287,7 +287,7 @@ impl Operation<'_> {
             )
         });
         let (log, remark) = (
-            ConsoleLog::of(&self.resource, name),
+            ConsoleLog::of(self.resource, name),
             format!("starting on {}, epoch {epoch}", self.node.name),
         );
         let outcome = self.change("started", || {

@@ -112,7 +112,7 @@ impl Operation<'_> {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::State`], or those of [`Node::facts`].
+    /// [`ErrorKind::State`], or those of [`Node::facts`](super::Node::facts).
     pub fn give_up_replica(&mut self, volume: u16) -> Result<()> {
         let facts = World::facts(self)?;
         self.node.note(&facts)?;

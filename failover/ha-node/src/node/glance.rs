@@ -25,7 +25,7 @@ pub struct LocalState {
 }
 
 impl Node {
-    /// [`Conf::calls_helper`](crate::facts::Conf::calls_helper), as of when this handle was made.
+    /// [`Conf::calls_helper`](ha_core::model::facts::Conf::calls_helper), as of when this handle was made.
     #[must_use]
     pub fn calls_helper(&self) -> bool {
         self.conf.facts.calls_helper

@@ -22,16 +22,16 @@ const NOTES: &str = stored::PAUSED.name;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Whether any resource may have a pause that [`Node::end_own_pauses`] would end.
+/// Whether any resource may have a pause that this node has begun and not ended.
 pub fn any_pause_noted() -> bool {
     fs::read_dir(runtime::resolve(NOTES)).is_ok_and(|mut notes| notes.next().is_some())
 }
 
 impl Node {
     /// Tells the source of a resync again that it has ended here. DRBD 8.4 may have dropped the
-    /// first report ([`PeerVolume::has_all`](crate::facts::PeerVolume::has_all)), and reports again
+    /// first report ([`PeerVolume::has_all`](ha_core::model::facts::PeerVolume::has_all)), and reports again
     /// when a resync is paused; so this pauses one and resumes it. Does nothing on DRBD 9, and
-    /// pauses nothing unless the data here [is current](crate::facts::Drbd::is_current). Takes some
+    /// pauses nothing unless the data here [is current](ha_core::model::facts::Drbd::is_current). Takes some
     /// seconds at most. Needs root.
     ///
     /// Call it periodically while this node is outdated. Each call resumes a pause left by an

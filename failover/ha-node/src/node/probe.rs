@@ -1,7 +1,7 @@
 //! Detects partial failures: those that leave a node running but unable to serve.
 //!
 //! A probe reports one observation and returns by its deadline. Damping is up to the caller. See
-//! also [`Node::probe_store`](crate::Node::probe_store) and [`Node::trouble`](crate::Node::trouble).
+//! also [`Node::probe_store`](crate::node::Node::probe_store) and [`Node::trouble`](crate::node::Node::trouble).
 
 pub(super) mod http;
 mod interfaces;

@@ -150,7 +150,7 @@ impl Operation<'_> {
 
     /// Kills the containers, and fails the I/O that DRBD blocks for lack of a peer or of quorum.
     /// It needs no lock, so it also frees an operation that waits for such I/O. Follow it with
-    /// [`Request::stop_failing_writes`](crate::Request::stop_failing_writes).
+    /// [`Request::stop_failing_writes`](ha_core::Request::stop_failing_writes).
     ///
     /// # Errors
     ///
@@ -171,7 +171,7 @@ impl Operation<'_> {
             }
             Action::Unmount { .. } => {
                 // The last resort for containers that have not stopped. The unmount shows whether any has survived.
-                let _ = self.records.tidy(|| silence(&self.resource, PATIENCE))?;
+                let _ = self.records.tidy(|| silence(self.resource, PATIENCE))?;
                 // The peer may have been lost while the containers stopped.
                 if let Some(action) = self.node.blocked_io() {
                     self.force(&action, PREPARATION)?;

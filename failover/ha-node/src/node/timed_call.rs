@@ -16,7 +16,7 @@ use ha_core::human;
 /// Additional time for a step after its deadline, so that its own error is reported first.
 pub(super) const GRACE: Duration = Duration::from_millis(500);
 
-/// The most that a step may be late by [`Node::waiting`].
+/// The most that a step may be late because it has waited or read.
 pub const LATE: Duration = OPERATION_DUMP_TIMEOUT;
 
 /// The timeout for a DRBD state dump during an operation. Concurrent operations on other stores

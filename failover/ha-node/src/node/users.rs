@@ -51,7 +51,7 @@ impl Data {
 }
 
 impl Node {
-    /// Has the facts include the [`data_users`](crate::Facts::data_users) for the removal of a container.
+    /// Has the facts include the [`data_users`](ha_core::model::facts::Facts::data_users) for the removal of a container.
     pub fn ask_users_of(&mut self, container: &str) {
         self.scope.users_of = Some(Data::All(container.to_owned()));
     }

@@ -21,7 +21,7 @@ pub fn by_hand(state_dir: &Path, resource: &str) -> PathBuf {
 }
 
 /// Whether the resource has an arbiter's record, but this node has no copy of it and is not in
-/// manual mode. This is the value of [`Facts::record_unseen`](crate::Facts::record_unseen).
+/// manual mode. This is the value of [`Facts::record_unseen`](ha_core::model::facts::Facts::record_unseen).
 pub(crate) fn is_arbiter_record_unread(state_dir: &Path, resource: &Resource) -> bool {
     let name = &resource.name;
     resource.has_record() && !noted(state_dir, name).exists() && !by_hand(state_dir, name).exists()

@@ -9,8 +9,6 @@ use std::time::Duration;
 use bounded_read::Limit;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 
 use ha_core::error::{Error, ErrorKind, Result};
 use ha_core::model::records::lock::Working;
@@ -87,38 +85,12 @@ fn open_lock_file(path: &Path) -> node_ops::Result<File> {
     })
 }
 
-/// Whether the process is stopped by a signal or a tracer, or was killed and cannot exit. A
-/// process in any other state ends its command by itself at the deadline.
-#[must_use]
-pub fn is_hung(holder: &Working) -> bool {
-    let status = Path::new("/proc").join(&holder.pid).join("status");
-    bounded_read::read_to_string(status, Limit::KERNEL)
-        .is_ok_and(|status| is_stopped_or_has_pending_kill(&status))
-}
-
 /// Whether the lock's holder is a `failover-agent` process other than the calling process.
 pub(crate) fn is_the_agent(holder: &Working) -> bool {
     let comm_path = Path::new("/proc").join(&holder.pid).join("comm");
     holder.pid != std::process::id().to_string()
         && bounded_read::read_to_string(comm_path, Limit::KERNEL)
             .is_ok_and(|name| name.trim_end() == "failover-agent")
-}
-
-/// Sends SIGTERM to the process, and SIGCONT in case it is stopped. Returns whether both
-/// signals could be sent.
-#[must_use]
-pub fn interrupt(holder: &Working) -> bool {
-    let pid = holder
-        .pid
-        .parse()
-        .ok()
-        .filter(|pid| *pid > 1)
-        .map(Pid::from_raw);
-    pid.is_some_and(|pid| {
-        kill(pid, Signal::SIGTERM)
-            .and(kill(pid, Signal::SIGCONT))
-            .is_ok()
-    })
 }
 
 /// Returns the process that the lock file in `state_dir` names, if it still has that file open.
@@ -137,17 +109,6 @@ pub fn find_holder(state_dir: &Path) -> Option<Working> {
             pid: pid.to_owned(),
             command: command.to_owned(),
         })
-}
-
-fn is_stopped_or_has_pending_kill(proc_status: &str) -> bool {
-    const SIGKILL_MASK: u64 = 1 << (Signal::SIGKILL as u64 - 1);
-    let mut status_fields = proc_status.lines().filter_map(|line| line.split_once(':'));
-    status_fields.any(|(name, value)| match name {
-        "State" => value.trim_start().starts_with(['T', 't']),
-        "SigPnd" | "ShdPnd" => u64::from_str_radix(value.trim(), 16)
-            .is_ok_and(|pending_signals| pending_signals & SIGKILL_MASK != 0),
-        _ => false,
-    })
 }
 
 /// Returns the description that the lock's holder has written into the lock file. Waits briefly for

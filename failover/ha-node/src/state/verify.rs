@@ -3,7 +3,7 @@
 //!
 //! DRBD marks the blocks that differ. DRBD 9 with more than two replicas also marks blocks for
 //! another reason, and only the handler's report distinguishes the two:
-//! [`PeerFacts::unconfirmed`](crate::facts::PeerFacts::unconfirmed). Each resource has a directory,
+//! [`PeerFacts::unconfirmed`](ha_core::model::facts::PeerFacts::unconfirmed). Each resource has a directory,
 //! with a file for each other node, named by its address.
 //!
 //! A record that cannot be read, or that names no peer, counts as a difference. Otherwise real

@@ -1,5 +1,8 @@
 //! The holder of a resource's lock.
 
+#[cfg(any(test, feature = "host"))]
+mod process;
+
 use crate::model::facts::OpenOperation;
 
 /// The process that holds a resource's lock.

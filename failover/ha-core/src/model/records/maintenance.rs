@@ -3,7 +3,7 @@
 //! The record is stored on the node itself, beside its ledgers, and survives reboots: until the
 //! maintenance is ended, no resource is started there.
 
-#[cfg(any(test, feature = "files"))]
+#[cfg(any(test, feature = "host"))]
 mod file;
 
 use serde::{Deserialize, Serialize};

@@ -21,8 +21,8 @@ impl Operation<'_> {
     /// If a container may still answer, or DRBD refuses a request or exceeds `deadline`. It can be repeated.
     pub fn evict(&self, deadline: Duration) -> Result<Done, Failure> {
         let limit = Retry::within(deadline);
-        abort_starts(&self.resource);
-        let silenced = silence(&self.resource, Duration::ZERO);
+        abort_starts(self.resource);
+        let silenced = silence(self.resource, Duration::ZERO);
         if !silenced.errors.is_empty() {
             return Err(failed(silenced.to_string()));
         }

@@ -112,7 +112,7 @@ impl Operation<'_> {
     }
 
     /// Drops the connection to `peer` without asking it, as if DRBD's ping had timed out. This is
-    /// no evidence that the peer is down. [`Request::Up`](crate::Request::Up) reconnects.
+    /// no evidence that the peer is down. [`Request::Up`](ha_core::Request::Up) reconnects.
     ///
     /// # Errors
     ///

@@ -23,7 +23,7 @@ const BEFORE_RESYNC_FILE: &str = stored::BEFORE_RESYNC.name;
 const HISTORY_LENGTH: usize = 32;
 
 impl Node {
-    /// Records the generations that a resync is about to replace, for [`Node::disown_generation`]. Does not call into
+    /// Records the generations that a resync is about to replace, for a later promotion. Does not call into
     /// DRBD, which waits for its handler. A record that exists stays, because its resync is still unconfirmed.
     pub fn record_generations_before_resync(&self) -> ha_core::error::Result<()> {
         let path = self.records.state.path().join(BEFORE_RESYNC_FILE);

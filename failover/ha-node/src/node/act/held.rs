@@ -93,7 +93,7 @@ impl Operation<'_> {
     /// and with `on_host` those of the host. Returns the latter.
     pub(super) fn kill_holders(&self, limit: &Retry, on_host: bool) -> Performed<Vec<String>> {
         // A process that it has failed to kill is found below.
-        let _ = self.change("killed", || silence(&self.resource, Duration::ZERO))?;
+        let _ = self.change("killed", || silence(self.resource, Duration::ZERO))?;
         let mut killed = BTreeSet::new();
         let mut of_host = Vec::new();
         loop {

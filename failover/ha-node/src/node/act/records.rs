@@ -128,9 +128,9 @@ impl Operation<'_> {
         record.omitted = match old {
             // What this node's own placement has lost was removed on purpose.
             Some(old) if old.owner == self.node.name => {
-                old.containers_still_unplaced(&self.resource, &defined)
+                old.containers_still_unplaced(self.resource, &defined)
             }
-            Some(old) => old.containers_dropped_from_placement(&self.resource, &defined),
+            Some(old) => old.containers_dropped_from_placement(self.resource, &defined),
             None => BTreeSet::new(),
         };
         record

@@ -83,7 +83,7 @@ impl Operation<'_> {
         let ledger = self.records.ledger().ok();
         let differed = ledger.and_then(|ledger| seen.differed(&ledger, &self.node.name));
         // No option is worth an outage: a failover or rollback mounts without those that do not work.
-        let (options, unusable) = mount_checks::usable_mount_options(&self.resource);
+        let (options, unusable) = mount_checks::usable_mount_options(self.resource);
         let mut notes: Vec<_> = unusable.into_iter().map(|f| f.evidence).collect();
         let mount = |options: &MountOptions| {
             self.change("mounted", || mounts::mount_btrfs(device, target, options))
@@ -125,7 +125,7 @@ impl Operation<'_> {
         if error.kind() == node_ops::ErrorKind::AlreadyMounted
             && let Ok(Some(found)) = mounts::find_btrfs(device)
             && let Some(copy) =
-                mount_checks::check_mounted_copy(&self.resource, &found.fsid.to_string(), device)
+                mount_checks::check_mounted_copy(self.resource, &found.fsid.to_string(), device)
         {
             return failed(copy.said()).remedy(copy.remedy);
         }
@@ -134,7 +134,7 @@ impl Operation<'_> {
 
     /// Creates the subvolume that `subvol=` selects in a new file system, and those above it.
     fn make_subvolume(&self, device: &Path) -> Performed<()> {
-        let root = mount_checks::parsed_mount_options(&self.resource).root();
+        let root = mount_checks::parsed_mount_options(self.resource).root();
         if root == Path::new("/") {
             return Ok(());
         }

@@ -19,7 +19,8 @@ use ha_core::human;
 use ha_core::model::facts::{Disk, Drbd, PeerFacts, Replication, Role};
 
 impl Node {
-    /// Implements [`Node::wait_sync`].
+    /// Waits until the replicas are in sync and the peer has confirmed it, and records that. The resource's lock is
+    /// taken only for the record. `shows` receives DRBD's state whenever it may have changed.
     pub fn wait_until_confirmed(
         &mut self,
         deadline: Duration,
@@ -92,7 +93,7 @@ impl Node {
 
     /// On the source of a resync that has sent everything, waits for the target to report the end. If
     /// the link fails before that, DRBD 8.4 does not detect a later split brain. The report
-    /// [can be dropped](crate::facts::PeerVolume::has_all), and the target repeats it by itself only under the fencing
+    /// [can be dropped](ha_core::model::facts::PeerVolume::has_all), and the target repeats it by itself only under the fencing
     /// policy. Returns whether the replicas are still in sync.
     fn await_end_report(&self, limit: &Retry) -> Performed<bool> {
         let patience = if self.observed()?.freezes() {

@@ -46,7 +46,7 @@ impl Operation<'_> {
             .map_err(|e| failure(e.into()))?;
         self.allow_start(name)?;
         let store = Dir::open(&self.resource.mount).map_err(|e| failure(e.into()))?;
-        for log in super::console_logs(&self.resource, name) {
+        for log in super::console_logs(self.resource, name) {
             // A log that stays does no harm.
             if let Ok(log) = log.strip_prefix(&self.resource.mount) {
                 let _ = self.records.tidy(|| store.remove(log))?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Parser, ValueEnum};
-use ha_backup::{ErrorKind, Repository};
+use ha_backup::Repository;
 use ha_failover::placement::{DEFAULT_PATH, Placement, parse_duration};
 use ha_node::state::backups::Recorder;
 use nix::fcntl::{Flock, FlockArg};

@@ -64,15 +64,14 @@ fn stored(status: &BackupStatus) -> Option<StoredBackup> {
     let seconds = |last: &LastSuccess| {
         i64::try_from(last.time.duration_since(UNIX_EPOCH).ok()?.as_secs()).ok()
     };
-    let mut stored = StoredBackup::default();
-    stored.taken = seconds(status.newest.as_ref()?)?;
-    stored.tested = status.tested.as_ref().and_then(seconds);
-    (stored.outside, stored.omitted) = status
-        .omitted
-        .iter()
-        .cloned()
-        .partition(|it| status.outside.contains(it));
-    Some(stored)
+    let omitted = status.omitted.iter().cloned();
+    let (outside, omitted) = omitted.partition(|it| status.outside.contains(it));
+    Some(StoredBackup {
+        taken: seconds(status.newest.as_ref()?)?,
+        tested: status.tested.as_ref().and_then(seconds),
+        outside,
+        omitted,
+    })
 }
 
 /// `backup status --settings`.
