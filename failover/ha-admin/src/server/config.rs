@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use ha_core::stored;
 use ha_failover::Result;
 use ha_failover::preflight::behind;
 
@@ -53,7 +54,8 @@ pub(super) fn read(local: &Local) -> Result<NodeConfig> {
         files: files(local)?,
         is_record_damaged: applied.is_none() && state_dir.join(DIRECTORY).join(RECORD).exists(),
         applied,
-        behind: behind::nodes(&state_dir),
+        // `status` reports an unreadable list. The generations still show which node is behind.
+        behind: behind::nodes(&state_dir).unwrap_or_default(),
     })
 }
 
@@ -153,7 +155,14 @@ pub(super) fn directory(local: &Local) -> Result<PathBuf> {
 
 fn record(local: &Local, applied: &Applied) -> Result<()> {
     let json = serde_json::to_vec(applied).context("cannot record the configuration")?;
-    system::write(&directory(local)?.join(RECORD), json, Some(PRIVATE))
+    let directory = directory(local)?;
+    // The copy comes first, so that it is never older than the record that it stands in for.
+    system::write(
+        &directory.join(stored::APPLIED_COPY.name),
+        &json,
+        Some(PRIVATE),
+    )?;
+    system::write(&directory.join(RECORD), json, Some(PRIVATE))
 }
 
 /// Writes the files that differ. Returns the copies of their former versions, which end in `suffix`.

@@ -95,8 +95,11 @@ impl StateFiles<'_> {
         write_json(&agent::noted(self.state_dir, self.store), &KnownFile(known))
     }
 
+    /// An unreadable marker counts as an empty one, because the node is in manual mode all the same.
     pub(crate) fn manual_marker(&self) -> Option<String> {
-        bounded_read::read_to_string(agent::by_hand(self.state_dir, self.store), Limit::STATE).ok()
+        let path = agent::by_hand(self.state_dir, self.store);
+        let marker = bounded_read::read_to_string(&path, Limit::STATE);
+        marker.ok().or_else(|| path.exists().then(String::new))
     }
 
     /// With an empty marker, the next agent applies the last record once more.
@@ -192,6 +195,18 @@ pub(super) fn remove(path: &Path) -> Result<()> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
+
+    #[test]
+    fn unreadable_manual_marker_still_means_manual_mode() {
+        let state_dir = tempfile::tempdir().unwrap();
+        let files = StateFiles {
+            state_dir: state_dir.path(),
+            store: "r0",
+        };
+        assert_eq!(files.manual_marker(), None);
+        write(&agent::by_hand(state_dir.path(), "r0"), b"\xff").unwrap();
+        assert_eq!(files.manual_marker().as_deref(), Some(""));
+    }
 
     #[test]
     fn agent_state_files_of_release_0_2_round_trip_byte_for_byte() {

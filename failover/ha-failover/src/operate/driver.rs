@@ -19,6 +19,7 @@ use ha_core::placement::Resource;
 use ha_core::planner;
 use ha_core::remedy::{Subcommand as Run, advice};
 use ha_node::node::check_keep_directory;
+use ha_node::state::change;
 
 /// Why a request is planned.
 #[derive(Clone, Copy)]
@@ -77,11 +78,16 @@ pub(super) fn prepare(
     })
 }
 
+fn is_unattended(cluster: &Cluster, request: &Request) -> bool {
+    *request == Request::Boot || (cluster.for_agent && *request == Request::Up)
+}
+
 /// Where no operator is present, brings the resource up with the last applied drbd.conf instead of an edited one. The edit
 /// counts if the applied one names a disk or an address that is gone.
 pub(super) fn select_conf(cluster: &Cluster, node: &mut dyn Backend, request: &Request) {
-    let is_unattended = *request == Request::Boot || (cluster.for_agent && *request == Request::Up);
-    if is_unattended && let Some(node) = node.host() {
+    if is_unattended(cluster, request)
+        && let Some(node) = node.host()
+    {
         node.prefer_applied_conf(|node| {
             let facts = node.facts();
             facts.is_ok_and(|facts| planner::plan(&facts, node.resource(), request).is_ok())
@@ -120,6 +126,11 @@ pub(super) fn plan(
     objections.extend(preflight::check_handover(cluster, subject, request));
     facts.answers = answers;
     let mut plan = planner::plan(facts, resource, request)?;
+    if is_host && is_unattended(cluster, request) {
+        let state_dir = &cluster.placement().local.state_dir;
+        plan.findings_mut()
+            .extend(change::unreadable_applied_record(state_dir, &facts.node));
+    }
     if ignores_edit && *request != Request::Start {
         plan.findings_mut().push(Finding::new(
             Severity::Warning,

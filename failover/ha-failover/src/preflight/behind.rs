@@ -13,12 +13,12 @@ use ha_core::stored;
 const FILE: &str = stored::BEHIND.name;
 
 /// Reads this node's list.
-#[must_use]
-pub fn nodes(state_dir: &Path) -> BTreeSet<String> {
-    read_json(&state_dir.join(FILE))
-        .ok()
-        .flatten()
-        .unwrap_or_default()
+///
+/// # Errors
+///
+/// If the list exists and cannot be read.
+pub fn nodes(state_dir: &Path) -> Result<BTreeSet<String>> {
+    Ok(read_json(&state_dir.join(FILE))?.unwrap_or_default())
 }
 
 /// Replaces this node's list.
@@ -30,7 +30,25 @@ pub fn record(state_dir: &Path, nodes: &BTreeSet<String>) -> Result<()> {
     write_json(&state_dir.join(FILE), nodes)
 }
 
-pub(super) fn findings(nodes: &BTreeSet<String>, resource: &Resource) -> Vec<Finding> {
+pub(super) fn findings(nodes: &Result<BTreeSet<String>>, resource: &Resource) -> Vec<Finding> {
+    let nodes = match nodes {
+        Ok(nodes) => nodes,
+        Err(error) => {
+            return vec![Finding::new(
+                Severity::Warning,
+                Code::NodeBehind,
+                &resource.name,
+                format!(
+                    "a node may have missed a configuration change: {}",
+                    error.chain()
+                ),
+                advice!(
+                    "run {}, and delete the file if it is still reported",
+                    Run::Apply.alone()
+                ),
+            )];
+        }
+    };
     let finding = |node| {
         Finding::new(
             Severity::Warning,

@@ -7,9 +7,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::state::lock;
+use ha_core::error::Result;
 use ha_core::files::read_json;
+use ha_core::finding::{Code, Finding, Severity};
+use ha_core::remedy::{Subcommand as Run, advice};
 use ha_core::runtime;
-use ha_core::stored;
+use ha_core::stored::{self, StoredFile};
 
 /// The fields of `applied.json` that show whether a configuration change is unfinished.
 #[derive(Deserialize)]
@@ -38,8 +41,34 @@ pub(crate) struct Generation {
     id: String,
 }
 
+fn read_record<T: DeserializeOwned>(state_dir: &Path, file: StoredFile) -> Result<Option<T>> {
+    read_json(&state_dir.join(stored::CONFIGURATION_DIR).join(file.name))
+}
+
+/// Reads `applied.json`, or its copy if that is unreadable.
 fn read_applied_record<T: DeserializeOwned>(state_dir: &Path) -> Option<T> {
-    read_json(&state_dir.join(".config/applied.json")).ok()?
+    read_record(state_dir, stored::APPLIED)
+        .or_else(|_| read_record(state_dir, stored::APPLIED_COPY))
+        .ok()?
+}
+
+/// The warning for an `applied.json` that exists and cannot be read.
+#[must_use]
+pub fn unreadable_applied_record(state_dir: &Path, node: &str) -> Option<Finding> {
+    let error = read_record::<AppliedConfig>(state_dir, stored::APPLIED).err()?;
+    let consequence = match read_record::<AppliedConfig>(state_dir, stored::APPLIED_COPY) {
+        Ok(Some(_)) => "its copy is used",
+        _ => {
+            "it has no readable copy, so drbd.conf is used even if it has an edit that was not applied"
+        }
+    };
+    Some(Finding::new(
+        Severity::Warning,
+        Code::CannotBeRead,
+        "the applied configuration",
+        format!("{}; {consequence}", error.chain()),
+        advice!("run {}", Run::Apply.alone().on(node)),
+    ))
 }
 
 /// Whether a command that changes the configuration is running, which shows in its holding the
