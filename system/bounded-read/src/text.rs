@@ -9,9 +9,15 @@ use crate::{Limit, read};
 ///
 /// # Errors
 ///
-/// As [`read()`] and [`decode_text`].
+/// As [`read()`] and [`decode_text`]; [`io::ErrorKind::InvalidData`] also if the text contains NUL.
 pub fn read_text(path: impl AsRef<Path>, limit: Limit) -> io::Result<String> {
-    Ok(decode_text(read(path, limit)?)?.replace("\r\n", "\n"))
+    let text = decode_text(read(path, limit)?)?;
+    // A parser in C would end there, and drop the rest without an error.
+    if text.contains('\0') {
+        let message = "the file contains NUL bytes; save it as UTF-8";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+    }
+    Ok(text.replace("\r\n", "\n"))
 }
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, and removes the mark. Line ends stay as they are.

@@ -119,6 +119,10 @@ fn add_network(config: &mut ConfigFile, network: &ContainerNetwork) {
 /// Checks the user's settings.
 pub(super) fn check_extra(lxcpath: &LxcPath, text: &str) -> Vec<Finding> {
     let problem = |line: &str| match line.split_once('=').map(|(key, _)| key.trim()) {
+        // liblxc would see other lines than this check.
+        _ if line.contains(['\r', '\0']) => {
+            Some("it contains a bare CR or a NUL byte; save the file as UTF-8, with LF or CRLF")
+        }
         _ if line.is_empty() || line.starts_with('#') => None,
         None => Some("it is not `key = value`"),
         Some(key) if key.starts_with("lxc.rootfs") || key == "lxc.ephemeral" => {
