@@ -28,7 +28,7 @@ pub struct StoredFile {
     pub place: Place,
     /// Its name there. In the runtime directory, it is the default path, for [`resolve`](crate::runtime::resolve).
     pub name: &'static str,
-    /// The format version in it, if it has one. A newer version is refused.
+    /// The newest format version that is read, if the file has one that is checked.
     pub version: Option<u32>,
     /// What it records.
     pub content: &'static str,
@@ -61,83 +61,91 @@ macro_rules! table {
 table! {
     Node {
         MAINTENANCE = "maintenance.json", None, "why the node is in maintenance",
-            "until the maintenance ends", "the command fails, and names the file";
+            "until the maintenance ends", "operations are refused, except stops and `release`; for the agent, the node is in maintenance";
         DISARMED = "disarmed.json", None, "the mode of automatic failover with DRBD quorum",
-            "until a newer mode replaces it", "the command fails, and names the file";
+            "until a newer mode replaces it", "the agent freezes; `arm` and `disarm` fail until the file is deleted";
         BEHIND = "behind.json", None, "the nodes that missed a configuration change",
-            "until the next change", "`status` reports it";
+            "until the next change", "`status` reports it; changes go by the generations, and replace it";
     }
     Configuration {
         APPLIED = "applied.json", None, "the configuration that was last applied, with its generation",
-            "until the next change", "`boot` uses the copy, and warns. Changes are refused until `apply` has run";
+            "until the next change", "`boot` uses the copy, and warns. Other changes are refused until `apply` has run; after an I/O error, `apply` fails too";
         APPLIED_COPY = "applied.copy.json", None, "a copy of `applied.json`",
-            "until the next change", "if both are unreadable, `boot` uses drbd.conf as it is, and warns";
+            "until the next change", "it is read only if `applied.json` is unreadable; `boot` then uses drbd.conf as it is, and warns";
         COMMON_FILES = "common-files.json", None, "the versions of the distributed files",
-            "permanent", "no peer's file is overwritten";
+            "permanent", "no peer's file is overwritten; after an I/O error, the change fails";
         TICKS = "ticks.json", None, "the ticked items of the checklist",
-            "permanent", "the items are open again";
+            "permanent", "the items are open again; after an I/O error, `checklist` fails";
+        CHANGE_JOURNAL = "journal.jsonl", None, "the journal of configuration changes",
+            "rotated like a resource's journal", "damaged lines are skipped";
+        PREVIOUS_FILES = "NAME.previous", None, "the last replaced version of a configuration file",
+            "until that file is replaced again", "it is never read";
+        REJECTED_FILES = "NAME.rejected", None, "an edit that was rolled back or replaced",
+            "until the next such edit", "it is never read";
     }
     Resource {
         LEDGER = "ledger.json", Some(FORMAT_VERSION), "owner, epoch, and the evidence that this replica is current",
             "permanent", "operations are refused, except those that stop the service";
         WIPED_LEDGER = "ledger.json.wiped", Some(FORMAT_VERSION), "the ledger from before `wipe-metadata`",
             "until the next wipe", "it is never read";
-        JOURNAL = "journal.jsonl", None, "the operation journal. Configuration changes have their own in `.config`",
+        JOURNAL = "journal.jsonl", None, "the operation journal",
             "rotated at 4 MiB, with three older files", "`status` reports damaged lines, and the others count";
+        CHECK_JOURNAL = "checks", None, "the journal of integrity commands",
+            "rotated like the operation journal", "damaged lines are skipped";
         LOCK = "lock", None, "the lock, and the name of its holder",
-            "one operation", "the holder has no name; the lock is the kernel's";
+            "the file stays; the lock lasts for one operation", "the holder has no name; the lock is the kernel's";
         RESERVED_SPACE = ".reserved-space", None, "room for the records of a failover on a full file system",
-            "until that room is needed", "it is never read";
-        LAST_PLACEMENT = "placement.toml", None, "the placement of the last operation",
+            "until that room is needed; a later operation restores it", "it is never read";
+        LAST_PLACEMENT = "placement.toml", None, "the placement of the last operation. The default state directory has a copy too",
             "until the next operation", "it cannot replace a broken placement";
         TIMINGS = "timings.json", None, "the durations of steps",
             "until each step runs again", "plans predict no downtime";
         SUPERSEDED_GENERATION = "superseded-generation.json", None, "the applied generation that an edit in effect has superseded",
-            "until the next change", "`boot` prefers the applied configuration";
+            "it counts until the next change", "`boot` ignores the edit that was in effect";
         DISKS = "disks.json", None, "what the disks last held",
-            "until a disk is wiped", "the store's UUID and DRBD's metadata are still compared, but not the Btrfs generation";
+            "until the replica is wiped or handed back", "the store's UUID and DRBD's metadata are still compared; an older copy of the disk is not noticed";
         WIPED = "wiped.json", None, "the replica that was given up on a disk",
-            "until the disk has a new replica", "the disk counts as holding foreign data";
+            "until the next wipe", "the disk counts as holding foreign data";
         ARRIVAL = "arrival.json", None, "the Btrfs generation with which the replica returned",
-            "until the peer has compared it", "the next attach or resync records it anew";
+            "until a peer has compared it, or the replica is invalidated or serves", "it counts as absent, so a reverted replica may go unnoticed";
         PEER_GENERATIONS = "peer-generations.json", None, "the Btrfs generations that the peers have had",
-            "permanent", "they are unknown until they are recorded again";
+            "until this replica is overwritten, wiped or handed back", "it counts as empty, so a reverted peer may go unnoticed";
         BEFORE_RESYNC = "before-resync.json", None, "with three replicas, DRBD's generations from before an unconfirmed resync",
-            "until the resync is confirmed", "DRBD refuses the next resync as unrelated data";
+            "until the resync is confirmed", "after a declared takeover, DRBD may refuse the resync as unrelated data";
         HAD_FENCING_POLICY = "had-fencing-policy", None, "a peer may rely on this node's fencing policy",
             "until the policy is withdrawn", "only its existence counts";
         AHEAD = "ahead.json", None, "the replica has writes that its peer lacks",
-            "until a resync to the peer", "the replica counts as ahead";
+            "until a resync to the peer, a resolved split brain, a wipe or `hand-back`", "the replica counts as ahead; a recorded split brain is not shown";
         DAMAGED = "damaged", None, "the verdict that the replica may be damaged",
-            "until a check refutes it, or the replica is overwritten", "the replica counts as damaged";
+            "until a check refutes it, an operator overrides it, or the replica is overwritten", "the replica counts as damaged";
         UNJUDGED = "unjudged.json", None, "the segment that a verify is comparing",
-            "until the verify has judged it", "the replica counts as damaged";
+            "until the verify has judged it, or it has become a verdict", "the replica counts as damaged";
         REQUIREMENTS = "requirements.json", None, "what the containers need from a standby",
-            "until the active node publishes them again", "they count as not checked";
+            "until the active node publishes them again", "they count as not checked until they are published again";
         DRILL = "drill.json", None, "the last drill with a power-off",
-            "until the next one", "the command fails, and names the file";
-        ARBITER = "arbiter.json", None, "etcd has a record of the store, and that etcd's identity",
-            "until `failover-agent forget`", "etcd still counts as having a record, and its identity is learned again";
+            "until the next one", "the checklist shows no drill";
+        ARBITER = "arbiter.json", None, "etcd has a record of the store, with that etcd's identity and revision",
+            "until manual mode or `failover-agent forget`", "etcd still counts as having a record; a replaced or restored etcd is not noticed";
         ARBITER_ABANDONED = "arbiter-abandoned", None, "the record in etcd was given up",
-            "until the agent has a new record", "only its existence counts";
+            "until `forget` has deleted that record, or the agent has a new one", "only its existence counts";
         BY_HAND = "by-hand", None, "manual mode overrides the record in etcd",
             "until `arm`", "the node is in manual mode";
         AGENT_HELD = "agent-held.json", None, "the failure counts that delay recovery",
             "until the counts expire", "the counts begin again";
-        AGENT_COUNTED = "agent-counted.json", None, "the wait for quorum after a resync",
-            "until the wait ends", "it counts as absent";
+        AGENT_COUNTED = "agent-counted.json", None, "the data generation in which the peer counts this node as a voter",
+            "while that is certain", "the agent waits until it is certain again";
         DISK_FAILED = "disk-failed", None, "the mark of a failed disk, by the agent of an earlier release",
-            "until the replica is recorded as outdated", "only its existence counts";
+            "until `failover-agent forget`", "only its existence counts";
         LOCAL_STOPS = "stopped", None, "containers that are kept stopped, if the store was full",
-            "until the store is mounted again", "only its existence counts";
+            "until the container is started, or the store is mounted again", "only its existence counts";
     }
     Store {
         OWNER = "owner.json", Some(FORMAT_VERSION), "owner, epoch and placement",
-            "until the next claim", "the next claim replaces it";
+            "until the next claim or `reload`", "the next claim replaces a damaged one; after an I/O error, operations are refused, except those that stop the service";
         DAMAGED_OWNER = "owner.json.damaged", None, "an unreadable owner record that was replaced",
-            "permanent", "it is never read";
-        STORE_RESERVE = "room-for-the-next-owner", None, "room for the owner record in a full store",
-            "until that room is needed", "it is never read";
+            "until the next one", "it is never read";
+        STORE_RESERVE = "room-for-the-next-owner", None, "room for the owner record in a full store, in numbered pieces",
+            "until that room is needed; the next claim restores it", "it is never read";
         UNWELL = "unwell.json", None, "the nodes on which a container has failed",
             "until the failure expires", "no node counts as having failed";
         STOPS = "stopped", None, "a file for each container that is kept stopped",
@@ -145,33 +153,35 @@ table! {
         CONSOLE = "console", None, "the containers' console logs",
             "until the container is removed", "`logs` fails";
         VERIFY = "verify.json", None, "the result and the checkpoint of a verify",
-            "until the next verify", "a verify is due";
+            "until the next verify", "a verify is due, and a replica that takes over counts as damaged";
         SCRUB = "scrub.json", None, "the result and the checkpoint of a scrub",
             "until the next scrub", "a scrub is due";
         BACKUPS = "backups", None, "a record for each backup job",
-            "until the job runs again", "the job counts as failed";
+            "until `disable backups`; each run updates it", "the job counts as failed";
+        SNAPSHOTS = "snapshots", None, "the containers' snapshots, and a record for each",
+            "until the snapshot is deleted", "the command that uses it fails";
     }
     Runtime {
         FENCED = "/run/ha-failover/fenced", None, "proof of fencing, for `drbd-helper`",
             "while the promoting process holds its lock", "the peer is not fenced";
         SPLIT_BRAIN = "/run/ha-failover/split-brain", None, "DRBD's reports of a split brain",
-            "until the nodes connect", "only its existence counts";
+            "until the nodes connect", "it is ignored; `ahead.json` may still show the split brain";
         CURRENT = "/run/ha-failover/current", None, "when a resync to this node ended",
-            "until the next resync", "it is no evidence";
+            "until the next resync begins, or the replica may have missed writes", "it is no evidence";
         UNCONFIRMED = "/run/ha-failover/unconfirmed", None, "resyncs and returns that the peer has not confirmed",
             "until the confirmation", "only its existence counts";
         CONFIRMED_POLICY = "/run/ha-failover/confirmed-policy", None, "the peers that have confirmed their fencing policy",
-            "until `down` or a resync", "the policy is not confirmed";
+            "until `down` or a resync", "only its existence counts";
         DIFFERS = "/run/ha-failover/differs", None, "the peers with which a verify has found differences",
             "until a resync", "only its existence counts";
         AHEAD_LINKS = "/run/ha-failover/ahead", None, "links by which `drbd-helper` finds `ahead.json`",
-            "as long as that file", "the replica counts as ahead";
-        DAMAGED_LINKS = "/run/ha-failover/damaged", None, "the same for `damaged`",
+            "as long as that file; without the file, until it is lifted or the node reboots", "a link alone marks the replica as ahead";
+        DAMAGED_LINKS = "/run/ha-failover/damaged", None, "the same for `damaged`, and notes of refused resyncs",
             "as long as that file", "only its existence counts";
-        UNJUDGED_LINKS = "/run/ha-failover/unjudged", None, "the same for `unjudged.json`",
-            "as long as that file", "only its existence counts";
+        UNJUDGED_LINKS = "/run/ha-failover/unjudged", None, "links by which `drbd-helper` records a verdict for a killed verify",
+            "until the segment is judged", "only its existence counts";
         GENERATION_LOCATIONS = "/run/ha-failover/generations", None, "where `drbd-helper` records Btrfs generations",
-            "until the next operation", "the helper records none";
+            "this boot", "the helper records none until the next operation";
         EXCHANGES = "/run/ha-failover/exchanges", None, "the process that exchanges confirmations",
             "as long as that process", "another one is started";
         RECONNECTS = "/run/ha-failover/reconnects", None, "the process that watches for reconnects",
@@ -189,7 +199,7 @@ table! {
         ADMIN_LOCK = "/run/ha-failover/admin", None, "the lock of a configuration change",
             "one command", "the holder has no name";
         BOOT_PENDING = "/run/ha-failover/boot-pending", None, "the stores whose start at boot still waits",
-            "until they start", "only its existence counts";
+            "until they start, or an operator intervenes", "the start is not retried";
         QUIET_CACHE = "/run/ha-failover/quiet.json", None, "a cache of the directories without other managers",
             "until a directory changes", "the directories are read";
         PREFLIGHT_CACHE = "/run/ha-failover/preflight", None, "a cache of slow preflight checks",
@@ -197,8 +207,18 @@ table! {
         RENEWALS = "/run/ha-failover/agent", None, "the time of each store's last lease renewal",
             "until the next renewal", "no earlier renewal counts";
         WATCHDOG = "/run/ha-failover/watchdog.json", None, "the watchdog that an agent has armed",
-            "until it is disarmed", "it counts as absent";
-        PACEMAKER = "/run/ha-failover/pacemaker", None, "the stores that Pacemaker manages, and their restarts",
-            "until Pacemaker stops the store", "the action fails";
+            "until it is disarmed", "the next agent feeds the watchdog only when it needs one, so the node may be reset";
+        PACEMAKER = "/run/ha-failover/pacemaker", None, "the stores that Pacemaker manages, their restarts and their health",
+            "until Pacemaker stops the store", "the action fails, and the peer is not fenced; health counts begin again";
+        AGENT_SOCKET = "/run/ha-failover/agent.sock", None, "the agent's socket",
+            "while the agent runs", "no agent counts as running";
+        RESCUE_MOUNT = "/run/ha-failover/rescue", None, "where a split brain's victim is mounted while its changes are saved",
+            "one step", "it is only a mount point";
+        REHEARSAL = "/run/ha-failover/rehearsal", None, "the lxcpath of the preflight's rehearsal",
+            "one rehearsal", "it is only a working directory";
+        BACKUP_FROZEN = "/run/ha-failover/backup-frozen", None, "the lock of snapshots, and the containers that `backup` has frozen",
+            "until they are thawed", "snapshots fail, and name the remedy";
+        BACKUP_LOCKS = "/run/ha-failover/backup-JOB@NAME.lock", None, "the lock of a backup job",
+            "one run", "it is never read";
     }
 }

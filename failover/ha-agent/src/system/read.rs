@@ -118,10 +118,9 @@ fn modes(catalog: &Catalog) -> Modes {
         return Modes::default();
     };
     Modes {
+        // The planner refuses to activate a node whose record is unreadable, so it must not offer itself.
         maintenance: Maintenance::read(state_dir)
-            .ok()
-            .flatten()
-            .map(|m| m.reason),
+            .map_or_else(|e| Some(e.chain()), |record| record.map(|it| it.reason)),
         disarmed: Disarmed::read(state_dir).unwrap_or_else(|_| Some(Disarmed::unclear())),
     }
 }

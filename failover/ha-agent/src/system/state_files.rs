@@ -48,7 +48,7 @@ struct VoteFile {
     generation: u64,
 }
 
-/// A file that cannot be read counts as missing.
+/// A file that cannot be read counts as missing, except the marker of manual mode.
 pub(crate) struct StateFiles<'a> {
     pub(crate) state_dir: &'a Path,
     pub(crate) store: &'a str,

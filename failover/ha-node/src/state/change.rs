@@ -57,9 +57,9 @@ fn read_applied_record<T: DeserializeOwned>(state_dir: &Path) -> Option<T> {
 pub fn unreadable_applied_record(state_dir: &Path, node: &str) -> Option<Finding> {
     let error = read_record::<AppliedConfig>(state_dir, stored::APPLIED).err()?;
     let consequence = match read_record::<AppliedConfig>(state_dir, stored::APPLIED_COPY) {
-        Ok(Some(_)) => "its copy is used",
+        Ok(Some(copy)) if !copy.pending => "its copy is used",
         _ => {
-            "it has no readable copy, so drbd.conf is used even if it has an edit that was not applied"
+            "it has no usable copy, so drbd.conf is used even if it has an edit that was not applied"
         }
     };
     Some(Finding::new(

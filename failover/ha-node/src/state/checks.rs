@@ -96,10 +96,12 @@ impl CheckRecord {
     /// Reads the record of a verify or scrub from the store at `mount`. An unreadable record counts
     /// as empty, which makes the check due.
     pub fn read(mount: &Path, kind: CheckKind) -> Self {
-        read_json(&check_record_path(mount, kind))
-            .ok()
-            .flatten()
-            .unwrap_or_default()
+        Self::try_read(mount, kind).unwrap_or_default()
+    }
+
+    /// Like [`CheckRecord::read`], but fails if the record exists and cannot be read.
+    pub(crate) fn try_read(mount: &Path, kind: CheckKind) -> Result<Self> {
+        Ok(read_json(&check_record_path(mount, kind))?.unwrap_or_default())
     }
 
     /// Returns the differing blocks that the last verify found and did not resync. Returns `None`

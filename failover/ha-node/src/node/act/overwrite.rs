@@ -16,7 +16,10 @@ const ATTEMPTS: u32 = 3;
 impl Operation<'_> {
     /// Protects the former active node's blocks, if a verify there found this replica to differ and left it so.
     pub(super) fn suspect_damage(&self, marked_kib: u64) {
-        let verify = CheckRecord::read(&self.resource.mount, CheckKind::Verify);
+        let record = CheckRecord::try_read(&self.resource.mount, CheckKind::Verify);
+        // An unreadable record may have named any blocks.
+        let is_unreadable = record.is_err();
+        let verify = record.unwrap_or_default();
         let left_it = |result: &CheckResult| {
             result.peers.contains(&self.node.name)
                 && !result.resynced.contains(&self.node.name)
@@ -24,7 +27,9 @@ impl Operation<'_> {
                 && !result.damage.explains_differences(&result.differences)
         };
         if !self.was_active()
-            && (verify.checkpoint.is_some() || verify.last.as_ref().is_some_and(left_it))
+            && (is_unreadable
+                || verify.checkpoint.is_some()
+                || verify.last.as_ref().is_some_and(left_it))
         {
             // Marks that the store's record does not account for come from a later verify.
             let accounts_for_all = |blocks: &Affected| blocks.bytes.div_ceil(1024) >= marked_kib;
