@@ -11,12 +11,12 @@ use std::rc::Rc;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use ha_node::state::marker::{Marker, self};
+use ha_core::exec::world::World;
 use ha_failover::peer::{Line, Peer, Session};
 use ha_failover::sim::{Model, SimWorld};
 use ha_failover::status::Overview;
 use ha_failover::{Facts, Placement, Request, Resource, Status, fuzz, plan};
-use ha_core::exec::world::World;
+use ha_node::state::marker::{self, Marker};
 use nix::fcntl::{Flock, FlockArg};
 
 /// Added to a choice for a resource of three nodes.

@@ -8,8 +8,8 @@ use std::path::Path;
 
 use btrfs_ops::stream::{Command, Version, Writer};
 use drbd_md::{CreateOptions, Target};
-use ha_failover::journal::{Entry, Record};
 use ha_core::model::records::ledger::{Current, Ledger, OwnerRecord};
+use ha_failover::journal::{Entry, Record};
 use protocol::Message;
 use serde_json::Value;
 

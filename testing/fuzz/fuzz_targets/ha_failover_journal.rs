@@ -1,9 +1,10 @@
 //! The journal, the ledger and the record in the store.
 #![no_main]
 
+use ha_core::model::records::ledger::STORE_DIR;
 use ha_failover::journal::{Journal, history, open_operation};
-use ha_node::state::ledger::{OWNER_FILE, StateDir};
-use ha_core::model::records::ledger::{OwnerRecord, STORE_DIR};
+use ha_node::state::ledger::StateDir;
+use ha_node::state::owner::{self, OWNER_FILE};
 use libfuzzer_sys::fuzz_target;
 use std::path::Path;
 use std::sync::OnceLock;
@@ -52,7 +53,7 @@ fuzz_target!(|data: &[u8]| {
         }
         _ => {
             std::fs::write(dir.join(STORE_DIR).join(OWNER_FILE), bytes).unwrap();
-            match ha_node::state::owner::read(dir) {
+            match owner::read(dir) {
                 Ok(record) => {
                     let copy = serde_json::to_vec(&record).unwrap();
                     assert_eq!(serde_json::from_slice(&copy).ok(), Some(record));

@@ -3,7 +3,6 @@
 //! ```
 //! # use ha_core as ha_failover;
 //! use std::path::Path;
-//! # use ha_core as ha_failover;
 //! use ha_failover::runtime;
 //!
 //! runtime::relocate("/run/appliance")?;

@@ -17,7 +17,7 @@ use crate::model::action::Action;
 /// # Examples
 ///
 /// ```
-/// # use ha_core as ha_failover;
+/// # mod ha_failover { pub use ha_core::event as operate; }
 /// use ha_failover::operate::{EndOutcome, EventBody, EventRecord};
 ///
 /// let line = r#"{"event":"end","on":"node1","resource":"r0","outcome":"done","exit":0}"#;
