@@ -27,6 +27,12 @@ use crate::model::action::Action;
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(
+    feature = "schema",
+    schemars(
+        description = "An event as plain data. It has the same type whichever node or process produced it."
+    )
+)]
 pub struct EventRecord {
     /// The node where it happened.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -132,14 +132,7 @@ fn failed_step_gives_the_same_outcome_whichever_node_runs_the_switch() {
 }
 
 #[test]
-fn event_lines_of_older_and_newer_releases_are_parsed() {
-    let old = json!({
-        "event": "begin", "n": 1, "of": 9, "step": "await-ready", "undo": false, "at": "then",
-        "at_ms": 0, "text": "wait until container db answers",
-    });
-    assert!(
-        matches!(EventRecord::parse(&old).body, EventBody::Begin(s) if s.container.as_deref() == Some("db"))
-    );
+fn event_lines_of_newer_releases_are_parsed() {
     for kind in ["later", "step"] {
         let event = Event::relayed("node2", json!({"event": kind, "line": "text"}));
         assert_eq!(

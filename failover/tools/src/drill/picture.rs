@@ -305,11 +305,11 @@ mod tests {
         for (at, mut event) in [
             (
                 10,
-                json!({"event": "begin", "on": "node1", "step": "stop-container", "text": "stop container web"}),
+                json!({"event": "begin", "on": "node1", "step": "stop-container", "container": "web", "text": "stop container web"}),
             ),
             (
                 500,
-                json!({"event": "step", "on": "node1", "step": "stop-container", "text": "stop container web", "ms": 490, "outcome": "done"}),
+                json!({"event": "step", "on": "node1", "step": "stop-container", "container": "web", "text": "stop container web", "ms": 490, "outcome": "done"}),
             ),
             (
                 520,

@@ -296,14 +296,14 @@ automatic = { engine = "quorum", watchdog = "required" }
             "waiting"
         );
         assert_eq!(
-            with("watchdog", json!("none: busy"), 1).watchdog,
+            with("watchdog_error", json!("busy"), 1).watchdog,
             Some(false)
         );
         assert_eq!(
-            with("watchdog", json!("/dev/watchdog"), 0).watchdog,
+            with("watchdog_device", json!("/dev/watchdog"), 0).watchdog,
             Some(true)
         );
-        assert_eq!(with("watchdog", Value::Null, 0).watchdog, None);
+        assert_eq!(with("watchdog_device", Value::Null, 0).watchdog, None);
         assert_eq!(
             with("engine", json!("timeout"), 1).engine.unwrap(),
             "timeout"
