@@ -186,6 +186,8 @@ table! {
             "as long as that process", "another one is started";
         RECONNECTS = "/run/ha-failover/reconnects", None, "the process that watches for reconnects",
             "as long as that process", "another one is started";
+        RESYNC_HANDLERS = "/run/ha-failover/resync-handlers", None, "the process that runs the handlers for the end of a resync",
+            "as long as those handlers", "none counts as running";
         PROMOTING = "/run/ha-failover/promoting", None, "the process that is about to promote",
             "as long as that process", "none counts as running";
         PAUSED = "/run/ha-failover/paused", None, "the resyncs that this node has paused",

@@ -31,6 +31,7 @@ use ha_core::placement::DEFAULT_PATH;
 use ha_core::runtime::resolve;
 use ha_node::node::guards::{self, Veto};
 use ha_node::node::{CURRENT_DIR, SPLIT_BRAIN_DIR, wall_clock};
+use ha_node::state::running::PidFile;
 use ha_node::state::{damage, verify};
 
 /// The programs that the helper runs for each event, in addition to its answer.
@@ -128,6 +129,11 @@ impl Call<'_> {
     ) -> u8 {
         let [event, object, resource] =
             [self.event, self.object, self.resource].map(OsStr::to_string_lossy);
+        let handlers = (event == "after-resync-target" && is_file_name(self.resource))
+            .then(|| PidFile::of_resync_handlers(&resource));
+        if let Some(Err(e)) = handlers.as_ref().map(PidFile::claim) {
+            log(&format!("{event} {object}: {}", e.chain()));
+        }
         let damaged = resolve(damage::DIR);
         let request_look = || -> io::Result<Option<Look>> {
             let look = Look::request(&event, &resource)?;
@@ -207,6 +213,9 @@ impl Call<'_> {
             });
         let handled = helper.run_conf_handler(&event, &object, self.peer, status, log);
         let status = handled.inspect_err(|why| log(why)).unwrap_or(status);
+        if let Some(handlers) = handlers {
+            handlers.remove();
+        }
         if event == "before-resync-target"
             && let Some(node) = drbd9_node()
             && let Err(e) = node.record_generations_before_resync()

@@ -423,7 +423,9 @@ impl Node {
         // The markers must be older than the state which shows that their resyncs have ended.
         let resyncs = self.with_evidence(|evidence| evidence.resync_markers());
         let resyncs = resyncs.unwrap_or_default();
-        if !resyncs.is_empty() {
+        // DRBD reports only after its handler. Until then, a request for a report would block all others in the kernel.
+        let runs_handlers = |object: &String| PidFile::of_resync_handlers(object).is_running();
+        if !resyncs.is_empty() && !self.names_for_helper(None).iter().any(runs_handlers) {
             let _ = self.report_end_of_resync();
         }
         let _ = self.with_evidence(|evidence| {

@@ -38,20 +38,25 @@ impl PidFile {
         Self::new(runtime::resolve(stored::PROMOTING.name), resource)
     }
 
+    /// The file of the helper that runs the handlers for the end of a resync. `object` is the name that DRBD has given it.
+    pub fn of_resync_handlers(object: &str) -> Self {
+        Self::new(runtime::resolve(stored::RESYNC_HANDLERS.name), object)
+    }
+
     fn new(dir: PathBuf, resource: &str) -> Self {
         let path = dir.join(resource);
         PidFile { dir, path }
     }
 
     /// Names this process, in place of any other.
-    pub(crate) fn claim(&self) -> Result<()> {
+    pub fn claim(&self) -> Result<()> {
         make_dirs(&self.dir)?;
         files::replace(&self.path, process::id().to_string().as_bytes())
             .map_err(|e| Error::host(ErrorKind::State, e))
     }
 
     /// Removes the file, whichever process it names.
-    pub(crate) fn remove(&self) {
+    pub fn remove(&self) {
         // It may not exist.
         let _ = fs::remove_file(&self.path);
     }
