@@ -61,7 +61,7 @@ fn disk(changes: Changes) -> Disk {
     if changes.chaos { disk.faults() } else { disk }
 }
 
-/// DRBD's files for all nodes: those of the post, corrected by `doctor` unless the story needs the originals.
+/// DRBD's files for all nodes: those of the seed, corrected by `doctor` unless the story needs the originals.
 pub(crate) fn drbd_files(stage: &mut Stage, changes: Changes) -> Result<DrbdFiles> {
     let version = drbd_version(stage)?;
     let drbd = if version.starts_with("8.") {
@@ -83,7 +83,7 @@ pub(crate) fn drbd_files(stage: &mut Stage, changes: Changes) -> Result<DrbdFile
             );
         }
     }
-    // With a quorum there is nothing of the post to correct.
+    // With a quorum there is nothing of the seed to correct.
     if changes.as_posted || changes.client_votes() {
         let bytes = posted.map(|(path, text)| (path, text.into_bytes()));
         return Ok(bytes.into());
