@@ -17,9 +17,9 @@ play_scenarios() {
     run_tests "binary(scenarios) & ($1)" --test-threads "$(($(nproc) * 2))" "${@:2}"
 }
 
-# The tests in Rust that CI leaves out.
+# The tests that CI leaves out, except the scenarios of the agent.
 long_tests() {
-    run_tests 'not default() - binary(scenarios)' --profile ci --ignore-default-filter
+    run_tests 'not default() - test(/^agent\//)' --profile ci --ignore-default-filter --test-threads "$(($(nproc) * 4))"
 }
 
 # The part drbd-9 plays them with quorum.

@@ -16,6 +16,7 @@ define features    all    features
 #           name      budget (s), command
 define_deep long-tests  1800 long_tests
 define_deep agent-scenarios 3600 agent_scenarios
+define_deep rare-features 600 rare_features
 define_deep book         600 book
 define_deep histories   1800 histories
 define_deep install     1200 optimized ./package --quick --install
@@ -64,12 +65,16 @@ features() {
         optimized cargo check -q -p drbd-conf --features drbd-nl --lib &&
         # The planner and the executor, without the code that opens files.
         optimized cargo check -q -p ha-core --lib &&
-        optimized cargo check -q -p ha-failover -p compat --no-default-features --lib &&
         # As ./demo builds them.
         optimized cargo check -q -p tools -p story --no-default-features &&
-        # The library that fuzzes is C++, and only needed to link them.
-        CUSTOM_LIBFUZZER_PATH=/nowhere/libfuzzer.a \
-            optimized cargo check -q --manifest-path testing/fuzz/Cargo.toml --target-dir "$target" --bins --examples &&
         # Without its feature dlopen, which everything else here turns on: linked with liblxc.
         cargo test -q -p lxc-rs --lib
+}
+
+# Each of these compiles the failover manager's crates once more.
+rare_features() {
+    optimized cargo check -q -p ha-failover -p compat --no-default-features --lib &&
+        # The library that fuzzes is C++, and only needed to link them.
+        CUSTOM_LIBFUZZER_PATH=/nowhere/libfuzzer.a \
+            optimized cargo check -q --manifest-path testing/fuzz/Cargo.toml --target-dir "$target" --bins --examples
 }

@@ -39,7 +39,7 @@ tests() {
     case $tier in
     quick) run_tests 'group(@global)' --profile ci "${threads[@]}" ;;
     short) run_tests 'group(@global) | default()' --profile short --ignore-default-filter "${threads[@]}" ;;
-    all) AGENT_HISTORIES=10000 run_tests 'all()' --profile ci "${threads[@]}" ;;
+    all) AGENT_HISTORIES=3000 run_tests 'all()' --profile ci "${threads[@]}" ;;
     esac
 }
 

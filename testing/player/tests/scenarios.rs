@@ -12,8 +12,13 @@ use player::script::{Script, Shape};
 /// exclusively. That serves `cargo test`; nextest starts a process for each test, and has a rule of its own.
 static MACHINE: RwLock<()> = RwLock::new(());
 
+/// They have the failed step, and the logs of two agents.
+const LAST_LINES: usize = 80;
+
 fn main() -> ExitCode {
     let arguments = Arguments::from_args();
+    // nextest always passes `--nocapture`.
+    let shows_transcript = arguments.nocapture && std::env::var_os("NEXTEST").is_none();
     let directory = testkit::workspace_root().join("testing/scenarios");
     let pattern = glob::Pattern::escape(directory.to_str().unwrap()) + "/**/*.txt";
     let mut trials = Vec::new();
@@ -22,7 +27,7 @@ fn main() -> ExitCode {
         for shape in clusters_of(&file) {
             let file = file.clone();
             let trial = Trial::test(format!("{}::{shape}", name.display()), move || {
-                play(&file, shape, arguments.nocapture)
+                play(&file, shape, shows_transcript)
             });
             let needs_drbd9 = matches!(shape, Shape::OneSlot | Shape::Quorum | Shape::ThreeCopies);
             trials.push(trial.with_ignored_flag(needs_drbd9));
@@ -56,5 +61,9 @@ fn play(file: &Path, shape: Shape, shows_transcript: bool) -> Result<(), Failed>
     }
     let transcript = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
-    Err(format!("{transcript}{errors}play ended with {}", output.status).into())
+    // The failed step comes first, because the log of a CI service may be cut.
+    let lines = Vec::from_iter(transcript.lines());
+    let (earlier, last) = lines.split_at(lines.len().saturating_sub(LAST_LINES));
+    let (earlier, last, status) = (earlier.join("\n"), last.join("\n"), output.status);
+    Err(format!("play ended with {status}:\n{last}\n{errors}\nBefore that:\n{earlier}").into())
 }
