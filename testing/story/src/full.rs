@@ -155,13 +155,14 @@ fn cold_starts(story: &mut Story) -> Result<()> {
         if first == older {
             story.change_disks("r1", GROWN)?;
         }
-        story.stage.act(&format!(
-            "cold start, {first} comes first: alone it cannot know that its data is the newest"
-        ));
+        story.stage.act(&format!("cold start, {first} comes first"));
         story.boot(first)?;
         for (resource, _) in RESOURCES {
             story.stage.failover(first, &["up", resource], 0)?;
-            story.stage.failover(first, &["takeover", resource], 3)?;
+            // The newer node has recorded that it is ahead, and so could start alone.
+            if first == older {
+                story.stage.failover(first, &["takeover", resource], 3)?;
+            }
         }
         story.stage.act(&format!(
             "{} boots too, {newer} becomes active",
