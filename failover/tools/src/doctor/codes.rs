@@ -20,8 +20,6 @@ pub const CODES: &[(&str, &str)] = &[
     ("drbd-known-defect", "the DRBD module is of a release with known defects"),
     ("duplicate-host", "two host names are equal for DRBD 9"),
     ("duplicate-option", "an option of drbd.conf is repeated"),
-    ("etcd-known-defect", "from release 0.2.1: an etcd member can answer with stale data, which later agents tolerate"),
-    ("etcd-not-checked", "from release 0.2.1: an etcd endpoint does not tell its version"),
     ("foreign-fence-handler", "drbd.conf has its own fence-peer handler, which does not decide"),
     ("handlers-off", "drbd.conf has handlers, but the module's usermode_helper disables them"),
     ("host-options", "drbdadm never uses the `options` section of a host"),
