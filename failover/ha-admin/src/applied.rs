@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use ha_core::files::read_mirrored;
 use ha_core::stored;
 use ha_failover::{Placement, Resource, Result};
 
@@ -12,16 +13,19 @@ pub(crate) const DIRECTORY: &str = stored::CONFIGURATION_DIR;
 
 pub(crate) const RECORD: &str = stored::APPLIED.name;
 
-/// Returns `None` also for a damaged record, so that `apply` can replace it. The planners learn of the damage from
+pub(crate) fn read(state_dir: &Path) -> Result<Option<Applied>> {
+    read_mirrored(&state_dir.join(DIRECTORY).join(RECORD))
+}
+
+/// Returns `None` also for an unreadable record, so that `apply` can replace it. The planners learn of the damage from
 /// [`NodeConfig::is_record_damaged`](crate::protocol::NodeConfig::is_record_damaged).
-pub(crate) fn applied(state_dir: &Path) -> Result<Option<Applied>> {
-    Ok(system::read(&state_dir.join(DIRECTORY).join(RECORD))?
-        .and_then(|bytes| serde_json::from_slice(&bytes).ok()))
+pub(crate) fn applied(state_dir: &Path) -> Option<Applied> {
+    read(state_dir).ok()?
 }
 
 /// The resources as they were last applied, or else last used.
 pub(crate) fn earlier_resources(state_dir: &Path) -> Vec<Resource> {
-    if let Ok(Some(applied)) = applied(state_dir) {
+    if let Some(applied) = applied(state_dir) {
         return applied.files.resources();
     }
     last_used(state_dir)

@@ -35,6 +35,14 @@ pub(crate) struct Armed {
     until: BTreeMap<String, u64>,
 }
 
+impl Armed {
+    /// Stands for an unreadable record. The device is fed until a store needs a shorter timeout.
+    pub(crate) const UNKNOWN: Self = Armed {
+        timeout: Duration::from_secs(60),
+        until: BTreeMap::new(),
+    };
+}
+
 #[derive(Default)]
 pub(crate) struct Feeder {
     resets: BTreeMap<Name, Duration>,

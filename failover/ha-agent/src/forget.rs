@@ -112,8 +112,10 @@ fn delete_record(
 ) -> Result<Option<bool>> {
     let connect = |options| Etcd::connect(options, files.store, config.members.clone(), me);
     let mut etcd = connect(options.clone())?;
+    // An unreadable record is among what this command forgets.
     let as_known = files
         .known()
+        .unwrap_or_default()
         .into_iter()
         .fold(options.clone(), |options, known| options.known(known));
     match connect(as_known).and_then(|mut etcd| etcd.observe()) {

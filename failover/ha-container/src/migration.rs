@@ -12,7 +12,8 @@ pub const OUTGOING: &str = ".moving-out.";
 /// The file in that directory that has the [`Progress`].
 pub const RECORD: &str = "move.json";
 
-/// The containers that have begun to move out of `lxcpath`, each with its destination. Unreadable records are left out.
+/// The containers that have begun to move out of `lxcpath`, each with its destination, or with the
+/// placeholder `STORE` if its record is unreadable.
 #[must_use]
 pub fn outgoing(lxcpath: &Path) -> BTreeMap<String, String> {
     let Ok(lxcpath) = Dir::open(lxcpath) else {
@@ -22,11 +23,9 @@ pub fn outgoing(lxcpath: &Path) -> BTreeMap<String, String> {
     let moves = names.filter_map(|name| {
         let container = name.to_str()?.strip_prefix(OUTGOING)?.to_owned();
         let record = lxcpath.inode(Path::new(&name).join(RECORD)).ok()?;
-        let text = record.read(Limit::STATE.bytes()).ok()??;
-        Some((
-            container,
-            serde_json::from_slice::<Progress>(&text).ok()?.to,
-        ))
+        let text = record.read(Limit::STATE.bytes()).ok().flatten();
+        let progress = serde_json::from_slice::<Progress>(&text.unwrap_or_default());
+        Some((container, progress.map_or("STORE".into(), |it| it.to)))
     });
     moves.collect()
 }

@@ -13,6 +13,12 @@ pub enum Place {
     Resource,
     /// [`STORE_DIR`](crate::model::records::ledger::STORE_DIR) in the store, which is replicated.
     Store,
+    /// The lxcpath, in the store.
+    Containers,
+    /// A directory of local snapshots for backups, or a backup target.
+    Backups,
+    /// The directory in which the changes of a split brain's victim are saved.
+    Rescue,
     /// The [runtime directory](crate::runtime), which a reboot empties.
     Runtime,
 }
@@ -63,15 +69,13 @@ table! {
         MAINTENANCE = "maintenance.json", None, "why the node is in maintenance",
             "until the maintenance ends", "operations are refused, except stops and `release`; for the agent, the node is in maintenance";
         DISARMED = "disarmed.json", None, "the mode of automatic failover with DRBD quorum",
-            "until a newer mode replaces it", "the agent freezes; `arm` and `disarm` fail until the file is deleted";
+            "until a newer mode replaces it", "the agent freezes; the mode of a peer, `arm` or `disarm` replaces it";
         BEHIND = "behind.json", None, "the nodes that missed a configuration change",
             "until the next change", "`status` reports it; changes go by the generations, and replace it";
     }
     Configuration {
         APPLIED = "applied.json", None, "the configuration that was last applied, with its generation",
-            "until the next change", "`boot` uses the copy, and warns. Other changes are refused until `apply` has run; after an I/O error, `apply` fails too";
-        APPLIED_COPY = "applied.copy.json", None, "a copy of `applied.json`",
-            "until the next change", "it is read only if `applied.json` is unreadable; `boot` then uses drbd.conf as it is, and warns";
+            "until the next change", "its copy is used. Without that, `boot` uses drbd.conf as it is, and warns; other changes are refused until `apply` has run";
         COMMON_FILES = "common-files.json", None, "the versions of the distributed files",
             "permanent", "no peer's file is overwritten; after an I/O error, the change fails";
         TICKS = "ticks.json", None, "the ticked items of the checklist",
@@ -101,15 +105,15 @@ table! {
         TIMINGS = "timings.json", None, "the durations of steps",
             "until each step runs again", "plans predict no downtime";
         SUPERSEDED_GENERATION = "superseded-generation.json", None, "the applied generation that an edit in effect has superseded",
-            "it counts until the next change", "`boot` ignores the edit that was in effect";
+            "it counts until the next change", "its copy is used. Without that, `boot` uses the applied configuration, and warns";
         DISKS = "disks.json", None, "what the disks last held",
-            "until the replica is wiped or handed back", "the store's UUID and DRBD's metadata are still compared; an older copy of the disk is not noticed";
+            "until the replica is wiped or handed back", "its copy is used. Without that, a disk with a complete replica is not attached";
         WIPED = "wiped.json", None, "the replica that was given up on a disk",
             "until the next wipe", "the disk counts as holding foreign data";
         ARRIVAL = "arrival.json", None, "the Btrfs generation with which the replica returned",
-            "until a peer has compared it, or the replica is invalidated or serves", "it counts as absent, so a reverted replica may go unnoticed";
+            "until a peer has compared it, or the replica is invalidated or serves", "its copy is used. Without that, the replica is not confirmed: it is compared as it is, or copied in full from the active node";
         PEER_GENERATIONS = "peer-generations.json", None, "the Btrfs generations that the peers have had",
-            "until this replica is overwritten, wiped or handed back", "it counts as empty, so a reverted peer may go unnoticed";
+            "until this replica is overwritten, wiped or handed back", "its copy is used. Without that, the active node has a returning peer copied in full";
         BEFORE_RESYNC = "before-resync.json", None, "with three replicas, DRBD's generations from before an unconfirmed resync",
             "until the resync is confirmed", "after a declared takeover, DRBD may refuse the resync as unrelated data";
         HAD_FENCING_POLICY = "had-fencing-policy", None, "a peer may rely on this node's fencing policy",
@@ -123,9 +127,9 @@ table! {
         REQUIREMENTS = "requirements.json", None, "what the containers need from a standby",
             "until the active node publishes them again", "they count as not checked until they are published again";
         DRILL = "drill.json", None, "the last drill with a power-off",
-            "until the next one", "the checklist shows no drill";
+            "until the next one", "the checklist asks for a drill";
         ARBITER = "arbiter.json", None, "etcd has a record of the store, with that etcd's identity and revision",
-            "until manual mode or `failover-agent forget`", "etcd still counts as having a record; a replaced or restored etcd is not noticed";
+            "until manual mode or `failover-agent forget`", "its copy is used. Without that, the agent reports the file, and does not load the store";
         ARBITER_ABANDONED = "arbiter-abandoned", None, "the record in etcd was given up",
             "until `forget` has deleted that record, or the agent has a new one", "only its existence counts";
         BY_HAND = "by-hand", None, "manual mode overrides the record in etcd",
@@ -161,11 +165,35 @@ table! {
         SNAPSHOTS = "snapshots", None, "the containers' snapshots, and a record for each",
             "until the snapshot is deleted", "the command that uses it fails";
     }
+    Containers {
+        STAGING = ".creating", None, "containers that are being created",
+            "until the container is complete", "it is only a working directory";
+        UNREGISTERED = "NAME/.unregistered", None, "the container is not yet in the placement, and what it lacks",
+            "until it is placed", "the command that places it fails";
+        RESTORED = "NAME/.restored", None, "that container comes from a backup",
+            "until it is placed", "only its existence counts";
+        RESTORED_FROM = "NAME/.restored-from", None, "the other stores from whose backups the container comes",
+            "until the container is removed", "their backups count as those of another store";
+        MOVE = ".moving-out.NAME/move.json", None, "the destination and the progress of a move",
+            "until the move ends", "`status` reports an interrupted move, and `move-container` fails with the file's name";
+    }
+    Backups {
+        KNOWN_TARGETS = ".targets.json", None, "the targets that the snapshots were sent to",
+            "permanent", "sending fails, and names the remedy";
+        SURVEYS = ".surveys.json", None, "a cache of what the snapshots contain",
+            "until the next run", "the snapshots are read";
+        RESTORE_TEST = "NAME/restore-test.json", None, "the result of the last restore test",
+            "until the next one", "the backup counts as untested";
+    }
+    Rescue {
+        KEPT = "kept.json", None, "the saved streams, in their order",
+            "until an operator deletes it", "the resolution fails, and overwrites nothing";
+    }
     Runtime {
         FENCED = "/run/ha-failover/fenced", None, "proof of fencing, for `drbd-helper`",
             "while the promoting process holds its lock", "the peer is not fenced";
         SPLIT_BRAIN = "/run/ha-failover/split-brain", None, "DRBD's reports of a split brain",
-            "until the nodes connect", "it is ignored; `ahead.json` may still show the split brain";
+            "until the nodes connect", "the split brain is reported without its time";
         CURRENT = "/run/ha-failover/current", None, "when a resync to this node ended",
             "until the next resync begins, or the replica may have missed writes", "it is no evidence";
         UNCONFIRMED = "/run/ha-failover/unconfirmed", None, "resyncs and returns that the peer has not confirmed",
@@ -201,7 +229,7 @@ table! {
         ADMIN_LOCK = "/run/ha-failover/admin", None, "the lock of a configuration change",
             "one command", "the holder has no name";
         BOOT_PENDING = "/run/ha-failover/boot-pending", None, "the stores whose start at boot still waits",
-            "until they start, or an operator intervenes", "the start is not retried";
+            "until they start, or an operator intervenes", "it counts as an intervention, so the start is not retried";
         QUIET_CACHE = "/run/ha-failover/quiet.json", None, "a cache of the directories without other managers",
             "until a directory changes", "the directories are read";
         PREFLIGHT_CACHE = "/run/ha-failover/preflight", None, "a cache of slow preflight checks",
@@ -209,7 +237,7 @@ table! {
         RENEWALS = "/run/ha-failover/agent", None, "the time of each store's last lease renewal",
             "until the next renewal", "no earlier renewal counts";
         WATCHDOG = "/run/ha-failover/watchdog.json", None, "the watchdog that an agent has armed",
-            "until it is disarmed", "the next agent feeds the watchdog only when it needs one, so the node may be reset";
+            "until it is disarmed", "the next agent feeds the watchdog, without the earlier deadlines";
         PACEMAKER = "/run/ha-failover/pacemaker", None, "the stores that Pacemaker manages, their restarts and their health",
             "until Pacemaker stops the store", "the action fails, and the peer is not fenced; health counts begin again";
         AGENT_SOCKET = "/run/ha-failover/agent.sock", None, "the agent's socket",

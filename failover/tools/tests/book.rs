@@ -242,6 +242,9 @@ fn page_of_stored_files_matches_their_table() {
             Place::Configuration => "STATE/.config",
             Place::Resource => "STATE/RESOURCE",
             Place::Store => "MOUNT/.ha-failover",
+            Place::Containers => "LXCPATH",
+            Place::Backups => "BACKUPS",
+            Place::Rescue => "RESCUE",
             Place::Runtime => "/run/ha-failover",
         };
         tables += &format!(

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use ha_core::stored;
+use ha_core::files::write_mirrored;
 use ha_failover::Result;
 use ha_failover::preflight::behind;
 
 use super::local::Local;
-use crate::applied::{DIRECTORY, RECORD, applied};
+use crate::applied::{self, DIRECTORY, RECORD, applied};
 use crate::base::error::Context;
 use crate::base::system::{self, PRIVATE};
 use crate::model::files::Files;
@@ -44,16 +44,16 @@ pub(super) fn files(local: &Local) -> Result<Files> {
 
 /// The operation whose change is under way.
 pub(super) fn pending_by(local: &Local) -> Option<String> {
-    applied(&local.settings().state_dir).ok()??.pending_by
+    applied(&local.settings().state_dir)?.pending_by
 }
 
 pub(super) fn read(local: &Local) -> Result<NodeConfig> {
     let state_dir = local.settings().state_dir;
-    let applied = applied(&state_dir)?;
+    let applied = applied::read(&state_dir);
     Ok(NodeConfig {
         files: files(local)?,
-        is_record_damaged: applied.is_none() && state_dir.join(DIRECTORY).join(RECORD).exists(),
-        applied,
+        is_record_damaged: applied.is_err(),
+        applied: applied.unwrap_or_default(),
         // `status` reports an unreadable list. The generations still show which node is behind.
         behind: behind::nodes(&state_dir).unwrap_or_default(),
     })
@@ -66,7 +66,7 @@ pub(super) fn install(
     pending_by: Option<String>,
 ) -> Result<Vec<String>> {
     let present = files(local)?;
-    let is_applied = applied(&local.settings().state_dir)?.map(|it| it.accounts_for(&present));
+    let is_applied = applied(&local.settings().state_dir).map(|it| it.accounts_for(&present));
     let is_unedited = present == old || is_applied == Some(true);
     let replaces_node = pending_by.as_deref() == Some(REPLACE_NODE);
     record(
@@ -76,7 +76,7 @@ pub(super) fn install(
             pending: true,
             received: (is_unedited && pending_by.as_deref() == Some(APPLY)).then(|| new.clone()),
             pending_by,
-            generation: generation(local)?,
+            generation: generation(local),
         },
     )?;
     // Nobody has chosen to drop this edit, and the next change would overwrite a previous version.
@@ -112,7 +112,7 @@ fn settle(local: &Local, files: Files, kept_as: &str) -> Result<Vec<String>> {
             pending: false,
             pending_by: None,
             received: None,
-            generation: generation(local)?,
+            generation: generation(local),
         },
     )?;
     Ok(kept
@@ -142,8 +142,8 @@ pub(super) fn commit(
     )
 }
 
-fn generation(local: &Local) -> Result<Option<Generation>> {
-    Ok(applied(&local.settings().state_dir)?.and_then(|applied| applied.generation))
+fn generation(local: &Local) -> Option<Generation> {
+    applied(&local.settings().state_dir)?.generation
 }
 
 pub(super) fn directory(local: &Local) -> Result<PathBuf> {
@@ -154,15 +154,7 @@ pub(super) fn directory(local: &Local) -> Result<PathBuf> {
 }
 
 fn record(local: &Local, applied: &Applied) -> Result<()> {
-    let json = serde_json::to_vec(applied).context("cannot record the configuration")?;
-    let directory = directory(local)?;
-    // The copy comes first, so that it is never older than the record that it stands in for.
-    system::write(
-        &directory.join(stored::APPLIED_COPY.name),
-        &json,
-        Some(PRIVATE),
-    )?;
-    system::write(&directory.join(RECORD), json, Some(PRIVATE))
+    write_mirrored(&directory(local)?.join(RECORD), applied)
 }
 
 /// Writes the files that differ. Returns the copies of their former versions, which end in `suffix`.

@@ -28,7 +28,7 @@ use nix::fcntl::{Flock, FlockArg};
 use crate::base::error::{Context, failed};
 use crate::model::blueprint::{ContainerHost, ContainerSource, CreateContainer, Inspection};
 
-const STAGING: &str = ".creating";
+const STAGING: &str = ha_core::stored::STAGING.name;
 /// Exists in a container's directory until the container is in the placement. Each line names something that it lacks.
 pub(super) const UNFINISHED: &str = ".unregistered";
 /// Exists beside that in a restored container.

@@ -114,7 +114,7 @@ impl Loader {
             machine: config::machine(),
             store: entry.with_node(|node| node.store_id())?,
             renewed: RenewalFile::read(&resource.name),
-            known: files.known(),
+            known: files.known()?,
             manual_marker: files.manual_marker(),
             abandoned: files.is_abandoned(),
             counted: files.vote(&facts.boot_id),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bounded_read::Limit;
 use ha_arbiter::etcd::Known;
 use ha_arbiter::quorum::Counted;
+use ha_core::files::{make_dirs, read_mirrored, write_mirrored};
 use ha_core::stored;
 use ha_failover::agent;
 use ha_failover::preflight::reserve;
@@ -48,7 +49,7 @@ struct VoteFile {
     generation: u64,
 }
 
-/// A file that cannot be read counts as missing, except the marker of manual mode.
+/// The table of stored files says what follows if one cannot be read.
 pub(crate) struct StateFiles<'a> {
     pub(crate) state_dir: &'a Path,
     pub(crate) store: &'a str,
@@ -87,12 +88,15 @@ impl StateFiles<'_> {
         )
     }
 
-    pub(crate) fn known(&self) -> Option<Known> {
-        read_json(&agent::noted(self.state_dir, self.store)).map(|KnownFile(known)| known)
+    pub(crate) fn known(&self) -> Result<Option<Known>> {
+        let file = read_mirrored(&agent::noted(self.state_dir, self.store))?;
+        Ok(file.map(|KnownFile(known)| known))
     }
 
     pub(crate) fn set_known(&self, known: Known) -> Result<()> {
-        write_json(&agent::noted(self.state_dir, self.store), &KnownFile(known))
+        let path = agent::noted(self.state_dir, self.store);
+        make_dirs(&self.state_dir.join(self.store))?;
+        Ok(write_mirrored(&path, &KnownFile(known))?)
     }
 
     /// An unreadable marker counts as an empty one, because the node is in manual mode all the same.
@@ -219,11 +223,11 @@ mod tests {
         });
         assert!(!old.flaps().takeovers.is_empty());
         new.set_flaps(&old.flaps()).unwrap();
-        new.set_known(old.known().unwrap()).unwrap();
-        let bytes = |files: StateFiles<'_>| {
+        new.set_known(old.known().unwrap().unwrap()).unwrap();
+        let documents = |files: StateFiles<'_>| {
             [files.path(FLAPS), agent::noted(files.state_dir, "r0")]
-                .map(|path| std::fs::read(path).unwrap())
+                .map(|path| read_json::<serde_json::Value>(&path).unwrap())
         };
-        assert_eq!(bytes(old), bytes(new));
+        assert_eq!(documents(old), documents(new));
     }
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use ha_core::files::read_json;
 use ha_core::stored;
 use ha_failover::placement::Watchdog as Mode;
 use ha_failover::runtime::resolve;
@@ -12,7 +13,6 @@ use ha_failover::{Cluster, Resource};
 use node_ops::{files, watchdog};
 use tracing::warn;
 
-use super::state_files::read_json;
 use crate::error::Result;
 use crate::feeder::{Armed, Device, Feeder, SHORTEST};
 use crate::host::{Deadlines, Name};
@@ -49,7 +49,7 @@ impl Watchdog {
         };
         let mut feeder = Feeder::default();
         let mut required = false;
-        if let Some(armed) = read_json(&resolve(ARMED)) {
+        if let Some(armed) = read_json(&resolve(ARMED)).unwrap_or(Some(Armed::UNKNOWN)) {
             required = true;
             feeder.inherit(now(), armed, |name| {
                 placement.resource(name).is_ok_and(|r| mode(r) != Mode::Off)

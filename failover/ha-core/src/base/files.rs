@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bounded_read::Limit;
 use serde::Serialize;
@@ -111,6 +111,35 @@ pub fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<()> {
     })
 }
 
+fn copy_of(path: &Path) -> PathBuf {
+    path.with_extension("copy.json")
+}
+
+/// Reads a file that [`write_mirrored`] has written. If it exists and is unreadable, its copy is read instead.
+pub fn read_mirrored<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
+    read_json(path).or_else(|error| match read_json(&copy_of(path)) {
+        Ok(Some(copy)) => Ok(Some(copy)),
+        _ => Err(error),
+    })
+}
+
+/// Like [`write_json`], for a record that nothing else can replace. `NAME.json` gets the copy `NAME.copy.json`.
+pub fn write_mirrored<T: Serialize>(path: &Path, value: &T) -> Result<()> {
+    // The copy comes first, so that it is never older than the record that it stands in for.
+    let copy = copy_of(path);
+    if write_json(&copy, value).is_err() {
+        let _ = std::fs::remove_file(&copy);
+    }
+    write_json(path, value)
+}
+
+/// Deletes a file that [`write_mirrored`] has written, with its copy.
+pub fn remove_mirrored(path: &Path) -> io::Result<()> {
+    // A record of an earlier release has no copy.
+    let _ = std::fs::remove_file(copy_of(path));
+    std::fs::remove_file(path)
+}
+
 /// Whether the file system had no space for the data.
 pub fn full(error: &Error) -> bool {
     error.raw_os_error() == Some(libc::ENOSPC)
@@ -138,6 +167,22 @@ mod tests {
         assert_eq!(fs::read(&victim).unwrap(), b"precious");
         let mode = |path: &Path| fs::symlink_metadata(path).unwrap().permissions().mode() & 0o7777;
         assert_eq!((mode(&state), mode(&path)), (0o700, 0o600));
+    }
+
+    #[test]
+    fn copy_stands_in_for_a_damaged_record_but_not_for_a_deleted_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file.json");
+        write_mirrored(&path, &7).unwrap();
+        fs::remove_file(&path).unwrap();
+        assert_eq!(read_mirrored::<u8>(&path).unwrap(), None);
+        fs::write(&path, "{").unwrap();
+        assert_eq!(read_mirrored::<u8>(&path).unwrap(), Some(7));
+
+        remove_mirrored(&path).unwrap();
+        fs::write(&path, "{").unwrap();
+        let error = read_mirrored::<u8>(&path).unwrap_err();
+        assert!(error.to_string().contains("file.json: damaged"), "{error}");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use drbd_conf::Config;
 use super::Node;
 use super::conf::{ConfFile, NodeConf};
 use crate::state::change::{self, AppliedConfig, Generation};
-use ha_core::files::{read_json, write_json};
+use ha_core::files::{read_mirrored, write_mirrored};
 use ha_core::model::facts::Facts;
 use ha_core::stored;
 
@@ -27,7 +27,7 @@ impl Node {
             !bounded_read::read_to_string(path, Limit::CONFIG).is_ok_and(|now| now == *text)
         });
         let is_superseded = || {
-            let marker = read_json(&self.records.state.path().join(SUPERSEDED));
+            let marker = read_mirrored(&self.records.state.path().join(SUPERSEDED));
             marker.is_ok_and(|it: Option<Generation>| it.as_ref() == Some(&generation))
         };
         if !is_edited || files.drbd_conf != self.local.drbd_conf || is_superseded() {
@@ -69,7 +69,7 @@ impl Node {
             // Without the marker, `status` shows the difference after the next boot.
             let _ = self
                 .records
-                .tidy(|| write_json(&self.records.state.path().join(SUPERSEDED), &generation));
+                .tidy(|| write_mirrored(&self.records.state.path().join(SUPERSEDED), &generation));
         }
     }
 }

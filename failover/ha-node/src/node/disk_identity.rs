@@ -17,7 +17,7 @@ use super::Node;
 use super::step::{Performed, error, failed};
 use crate::state::ledger::StateDir;
 use ha_core::error::chain;
-use ha_core::files::{read_json, write_json};
+use ha_core::files::{read_mirrored, write_mirrored};
 use ha_core::model::facts::{BackingDisk, Disk, DiskMismatch, Drbd};
 use ha_core::model::records::ledger::Ledger;
 use ha_core::stored;
@@ -137,9 +137,8 @@ fn compare(
     }
 }
 
-/// Without a readable record, the ledger's file system id and the metadata are still compared.
-fn records(state: &StateDir) -> Records {
-    read_json(&file(state)).ok().flatten().unwrap_or_default()
+fn records(state: &StateDir) -> ha_core::error::Result<Records> {
+    Ok(read_mirrored(&file(state))?.unwrap_or_default())
 }
 
 fn file(state: &StateDir) -> PathBuf {
@@ -151,7 +150,9 @@ impl Node {
     #[must_use]
     pub fn store_id(&self) -> Option<String> {
         let on_disk = || {
-            let record = records(&self.records.state).remove(&self.resource.volume)?;
+            let record = records(&self.records.state)
+                .ok()?
+                .remove(&self.resource.volume)?;
             record.content.fsid().map(str::to_owned)
         };
         self.records.state.ledger().ok()?.fsid.or_else(on_disk)
@@ -197,7 +198,7 @@ impl Node {
         let Some(ledger) = self.records.state.ledger().ok().filter(|l| !l.handed_back) else {
             return;
         };
-        let before = records(&self.records.state);
+        let before = records(&self.records.state).unwrap_or_default();
         let mut now = before.clone();
         for (&number, volume) in &drbd.volumes {
             if volume.disk == Disk::UpToDate
@@ -216,7 +217,7 @@ impl Node {
         if now != before {
             let _ = self
                 .records
-                .tidy(|| write_json(&file(&self.records.state), &now));
+                .tidy(|| write_mirrored(&file(&self.records.state), &now));
         }
     }
 
@@ -226,11 +227,11 @@ impl Node {
             self.generations().forget_arrival();
             self.generations().forget_peers();
         })?;
-        if records(&self.records.state).is_empty() {
+        if records(&self.records.state).is_ok_and(|it| it.is_empty()) {
             return Ok(());
         }
         self.records
-            .tidy(|| write_json(&file(&self.records.state), &Records::new()))?
+            .tidy(|| write_mirrored(&file(&self.records.state), &Records::new()))?
             .map_err(|e| error(&e))
     }
 
@@ -245,7 +246,14 @@ impl Node {
             .ok_or_else(|| format!("drbd.conf has no volume {volume}"))
             .and_then(|v| Content::read(&v.disk))
             .map_err(|why| DiskMismatch::Unreadable { why })?;
-        let last = records(&self.records.state).remove(&volume);
+        let last = match records(&self.records.state) {
+            Ok(mut records) => records.remove(&volume),
+            // Only the record can contradict metadata that claims a complete state.
+            Err(e) if matches!(claim, Claim::Generation(_)) => {
+                return Err(DiskMismatch::Unverified { why: e.chain() });
+            }
+            Err(_) => None,
+        };
         let target = self.conf.targets.get(&volume);
         let internal = target.is_some_and(|t| t.placement() == drbd_md::Placement::Internal);
         if volume != self.resource.volume {
@@ -285,6 +293,7 @@ impl Node {
                         .ledger()
                         .is_ok_and(|l| l.fsid.as_deref() == Some(fsid))
                     || records(&state)
+                        .unwrap_or_default()
                         .values()
                         .any(|r| r.content.fsid() == Some(fsid))
             })

@@ -264,7 +264,8 @@ impl Node {
         facts.split_brain = match &drbd {
             // DRBD calls the nodes connected while its handler refuses the resync.
             Some(drbd) if drbd.connected() => (!drbd.settled()).then(recorded).flatten(),
-            _ => read_reports(SPLIT_BRAIN_DIR).next().or_else(recorded),
+            _ => (read_reports(SPLIT_BRAIN_DIR).next().or_else(recorded))
+                .or_else(|| is_linked(SPLIT_BRAIN_DIR).then(|| "an unknown time".into())),
         };
         match inside {
             Some(inside) => {

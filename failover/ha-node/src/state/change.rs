@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::lock;
 use ha_core::error::Result;
-use ha_core::files::read_json;
+use ha_core::files::read_mirrored;
 use ha_core::finding::{Code, Finding, Severity};
 use ha_core::remedy::{Subcommand as Run, advice};
 use ha_core::runtime;
-use ha_core::stored::{self, StoredFile};
+use ha_core::stored;
 
 /// The fields of `applied.json` that show whether a configuration change is unfinished.
 #[derive(Deserialize)]
@@ -41,32 +41,20 @@ pub(crate) struct Generation {
     id: String,
 }
 
-fn read_record<T: DeserializeOwned>(state_dir: &Path, file: StoredFile) -> Result<Option<T>> {
-    read_json(&state_dir.join(stored::CONFIGURATION_DIR).join(file.name))
+fn read_applied<T: DeserializeOwned>(state_dir: &Path) -> Result<Option<T>> {
+    let directory = state_dir.join(stored::CONFIGURATION_DIR);
+    read_mirrored(&directory.join(stored::APPLIED.name))
 }
 
-/// Reads `applied.json`, or its copy if that is unreadable.
-fn read_applied_record<T: DeserializeOwned>(state_dir: &Path) -> Option<T> {
-    read_record(state_dir, stored::APPLIED)
-        .or_else(|_| read_record(state_dir, stored::APPLIED_COPY))
-        .ok()?
-}
-
-/// The warning for an `applied.json` that exists and cannot be read.
+/// The warning for an `applied.json` that is unreadable, like its copy.
 #[must_use]
 pub fn unreadable_applied_record(state_dir: &Path, node: &str) -> Option<Finding> {
-    let error = read_record::<AppliedConfig>(state_dir, stored::APPLIED).err()?;
-    let consequence = match read_record::<AppliedConfig>(state_dir, stored::APPLIED_COPY) {
-        Ok(Some(copy)) if !copy.pending => "its copy is used",
-        _ => {
-            "it has no usable copy, so drbd.conf is used even if it has an edit that was not applied"
-        }
-    };
+    let error = read_applied::<AppliedConfig>(state_dir).err()?.chain();
     Some(Finding::new(
         Severity::Warning,
         Code::CannotBeRead,
         "the applied configuration",
-        format!("{}; {consequence}", error.chain()),
+        format!("{error}; drbd.conf is used even if it has an edit that was not applied"),
         advice!("run {}", Run::Apply.alone().on(node)),
     ))
 }
@@ -93,7 +81,7 @@ pub(crate) fn interrupted_command(state_dir: &Path) -> Option<String> {
     if is_admin_command_running() {
         return None;
     }
-    let change: ChangeProgress = read_applied_record(state_dir)?;
+    let change: ChangeProgress = read_applied(state_dir).ok()??;
     (change.pending && !is_admin_command_running())
         .then(|| change.pending_by.unwrap_or_else(|| "apply".into()))
 }
@@ -101,5 +89,7 @@ pub(crate) fn interrupted_command(state_dir: &Path) -> Option<String> {
 /// Returns the configuration that was last applied, unless a later change was begun and not
 /// completed.
 pub(crate) fn last_applied_config(state_dir: &Path) -> Option<AppliedConfig> {
-    read_applied_record(state_dir).filter(|applied: &AppliedConfig| !applied.pending)
+    read_applied(state_dir)
+        .ok()?
+        .filter(|applied: &AppliedConfig| !applied.pending)
 }

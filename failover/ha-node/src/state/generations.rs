@@ -17,13 +17,16 @@ use node_ops::files;
 use serde::{Deserialize, Serialize};
 
 use ha_core::error::{Error, ErrorKind, Result};
-use ha_core::files::{make_dirs, read_json, write_json};
+use ha_core::files::{make_dirs, read_json, read_mirrored, remove_mirrored, write_mirrored};
 use ha_core::runtime;
 use ha_core::stored;
 
 const LOCATIONS_DIR: &str = stored::GENERATION_LOCATIONS.name;
 const ARRIVAL_FILE: &str = stored::ARRIVAL.name;
 const PEERS_FILE: &str = stored::PEER_GENERATIONS.name;
+
+/// Stands for the generation in a record that cannot be read.
+pub(crate) const UNKNOWN: u64 = u64::MAX;
 
 /// What this node knows of a peer's Btrfs generation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +44,13 @@ pub(crate) struct PeerGeneration {
 }
 
 impl PeerGeneration {
+    fn unknown() -> Self {
+        PeerGeneration {
+            had: UNKNOWN,
+            ..PeerGeneration::default()
+        }
+    }
+
     /// Whether a replica that has arrived like this must be copied in full.
     pub(crate) fn exceeds(self, arrival: Arrival) -> bool {
         let was_detached = self.is_disk_lost || !arrival.has_stayed_attached;
@@ -77,6 +87,8 @@ pub(crate) fn generation_on(disk: &Path) -> Option<u64> {
     Some(node_ops::mounts::find_btrfs(disk).ok()??.generation)
 }
 
+type Peers = BTreeMap<u32, PeerGeneration>;
+
 /// The records of one resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Generations {
@@ -102,7 +114,11 @@ impl Generations {
     }
 
     pub(crate) fn arrival(&self) -> Option<Arrival> {
-        read_json(&self.state_dir.join(ARRIVAL_FILE)).ok()?
+        read_mirrored(&self.state_dir.join(ARRIVAL_FILE)).unwrap_or(Some(Arrival {
+            generation: UNKNOWN,
+            has_followed_peer: true,
+            ..Arrival::default()
+        }))
     }
 
     /// Records an arrival with `generation`, unless an earlier one has not been compared yet.
@@ -113,8 +129,10 @@ impl Generations {
             ..Arrival::default()
         };
         match self.arrival() {
-            Some(earlier) if earlier.generation <= generation => Ok(()),
-            _ => write_json(&self.state_dir.join(ARRIVAL_FILE), &arrival),
+            Some(earlier) if earlier.generation <= generation || earlier.generation == UNKNOWN => {
+                Ok(())
+            }
+            _ => write_mirrored(&self.state_dir.join(ARRIVAL_FILE), &arrival),
         }
     }
 
@@ -127,7 +145,7 @@ impl Generations {
         if arrival == before {
             return Ok(());
         }
-        write_json(&self.state_dir.join(ARRIVAL_FILE), &arrival)
+        write_mirrored(&self.state_dir.join(ARRIVAL_FILE), &arrival)
     }
 
     pub(crate) fn forget_arrival(&self) {
@@ -136,13 +154,14 @@ impl Generations {
 
     /// The record of the peer with this node ID. DRBD 8.4 has no node IDs, and its peer counts as 0.
     pub(crate) fn of_peer(&self, node_id: u32) -> PeerGeneration {
-        self.peers().get(&node_id).copied().unwrap_or_default()
+        let of_peer = |peers: Peers| peers.get(&node_id).copied().unwrap_or_default();
+        self.peers().map_or(PeerGeneration::unknown(), of_peer)
     }
 
     /// Records that these peers have had at least `generation`.
     pub(crate) fn record_peers(&self, node_ids: &[u32], generation: u64) -> Result<()> {
         self.update_peers(node_ids, |peer| {
-            if generation > peer.had {
+            if generation > peer.had || peer.had == UNKNOWN {
                 peer.had = generation;
                 // The peer has caught up that far, even if no process has seen that.
                 peer.alone_since = peer.alone_since.map(|since| since.max(generation));
@@ -181,15 +200,18 @@ impl Generations {
     }
 
     fn update_peers(&self, node_ids: &[u32], change: impl Fn(&mut PeerGeneration)) -> Result<()> {
-        let before = self.peers();
+        let (before, unrecorded) = match self.peers() {
+            Ok(peers) => (peers, PeerGeneration::default()),
+            Err(_) => (Peers::new(), PeerGeneration::unknown()),
+        };
         let mut peers = before.clone();
         for node_id in node_ids {
-            change(peers.entry(*node_id).or_default());
+            change(peers.entry(*node_id).or_insert(unrecorded));
         }
         if peers == before {
             return Ok(());
         }
-        write_json(&self.state_dir.join(PEERS_FILE), &peers)
+        write_mirrored(&self.state_dir.join(PEERS_FILE), &peers)
     }
 
     /// Forgets the peers' generations, because this replica is overwritten, and the data that they
@@ -198,14 +220,13 @@ impl Generations {
         self.remove(PEERS_FILE);
     }
 
-    fn peers(&self) -> BTreeMap<u32, PeerGeneration> {
-        let peers = read_json(&self.state_dir.join(PEERS_FILE));
-        peers.ok().flatten().unwrap_or_default()
+    fn peers(&self) -> Result<Peers> {
+        Ok(read_mirrored(&self.state_dir.join(PEERS_FILE))?.unwrap_or_default())
     }
 
     /// An error is ignored, because a record that stays costs at most a full resync.
     fn remove(&self, file: &str) {
-        if fs::remove_file(self.state_dir.join(file)).is_ok() {
+        if remove_mirrored(&self.state_dir.join(file)).is_ok() {
             let _ = fs::File::open(&self.state_dir).and_then(|dir| dir.sync_all());
         }
     }
@@ -230,6 +251,27 @@ mod tests {
         records.record_peers(&[0], 9).unwrap();
         records.record_peers(&[0, 1], 5).unwrap();
         assert_eq!([0, 1, 2].map(|id| records.of_peer(id).had), [9, 5, 0]);
+    }
+
+    #[test]
+    fn unreadable_generation_stays_unknown_until_it_is_compared_or_seen_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let records = Generations {
+            state_dir: dir.path().into(),
+            volume: 0,
+        };
+        for file in [ARRIVAL_FILE, PEERS_FILE] {
+            fs::write(dir.path().join(file), "{").unwrap();
+        }
+        records.record_arrival(9, true).unwrap();
+        assert_eq!(records.arrival().unwrap().generation, UNKNOWN);
+        records.forget_arrival();
+        assert_eq!(records.arrival(), None);
+
+        records.record_lost_disk(0, 9).unwrap();
+        assert_eq!(records.of_peer(0).had, UNKNOWN);
+        records.record_peers(&[0], 12).unwrap();
+        assert_eq!(records.of_peer(0).had, 12);
     }
 
     #[test]

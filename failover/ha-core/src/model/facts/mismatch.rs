@@ -97,6 +97,11 @@ pub enum DiskMismatch {
         /// The error.
         why: String,
     },
+    /// This node's record of it cannot be read.
+    Unverified {
+        /// The error.
+        why: String,
+    },
 }
 
 impl fmt::Display for DiskMismatch {
@@ -118,6 +123,10 @@ impl fmt::Display for DiskMismatch {
                  (Btrfs generation {generation}; this node had {seen})"
             ),
             Self::Unreadable { why } => write!(f, "the disk cannot be read: {why}"),
+            Self::Unverified { why } => write!(
+                f,
+                "nothing shows whether the disk holds an older copy of the store: {why}"
+            ),
         }
     }
 }
@@ -129,6 +138,9 @@ impl DiskMismatch {
         let prepare = Run::Prepare.of(resource).on(node);
         match self {
             Self::Unreadable { .. } => check.into(),
+            Self::Unverified { .. } => {
+                "delete that file, unless the disk was restored from an image".into()
+            }
             Self::Blank => advice!(
                 "{check}; if it is a replacement, {} resets the metadata and resyncs it in full",
                 prepare

@@ -38,7 +38,7 @@ pub fn enter_manual_mode(node: &Node, has_all: Option<bool>) -> Result<()> {
         _ => {}
     }
     let noted = node.records().state_path().join(ARBITER_RECORD_FILE);
-    match std::fs::remove_file(&noted) {
+    match ha_core::files::remove_mirrored(&noted) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => {
             let message = format!("{} cannot be removed", noted.display());
             Err(Error::io(ErrorKind::State, message, e))

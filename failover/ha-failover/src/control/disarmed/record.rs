@@ -85,9 +85,14 @@ impl ModeRecord {
         Ok(read_json(&state_dir.join(FILE))?.unwrap_or_default())
     }
 
+    /// The record that others are compared with. Any mode that was ever set replaces an unreadable one.
+    pub(super) fn to_compare(state_dir: &Path) -> Self {
+        Self::read(state_dir).unwrap_or_default()
+    }
+
     /// Stores this record if it is newer, and returns the one in effect.
     pub(crate) fn merge(self, state_dir: &Path) -> Result<Self> {
-        let before = Self::read(state_dir)?;
+        let before = Self::to_compare(state_dir);
         if self <= before {
             return Ok(before);
         }
@@ -132,6 +137,11 @@ mod tests {
         let armed = record(2, None);
         assert_eq!(armed.clone().merge(&state).unwrap(), armed);
         assert_eq!(Disarmed::read(&state).unwrap(), None);
+
+        std::fs::write(state.join(FILE), "{").unwrap();
+        assert!(Disarmed::read(&state).is_err());
+        assert_eq!(first.clone().merge(&state).unwrap(), first);
+        assert_eq!(Disarmed::read(&state).unwrap(), first.disarmed);
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub fn agree(cluster: &Cluster, resource: &Resource, node: &str) -> Result<()> {
         let text = format!("{node}: the placement has no `ssh` for it");
         return Err(Error::new(ErrorKind::Peer, text).remedy("run the same command there"));
     }
-    let record = ModeRecord::read(state_dir)?;
+    let record = ModeRecord::to_compare(state_dir);
     let request = PeerRequest::Disarmed { said: record };
     let replies = cluster
         .connect(resource, node)?
@@ -52,7 +52,7 @@ pub(crate) fn broadcast(cluster: &Cluster, disarmed: Option<Disarmed>) -> Result
     let peers = peers(cluster);
     // If a peer had a newer record, retry with a higher version.
     for _ in 0..3 {
-        let number = ModeRecord::read(state_dir)?.number.saturating_add(1);
+        let number = ModeRecord::to_compare(state_dir).number.saturating_add(1);
         let disarmed = disarmed.clone();
         let record = ModeRecord { number, disarmed }.merge(state_dir)?;
         let results = std::thread::scope(|scope| {

@@ -18,7 +18,7 @@ use ha_core::error::chain;
 use ha_core::files::{read_json, write_json};
 use ha_core::finding::{Code, Finding};
 
-const RECORD: &str = "kept.json";
+const RECORD: &str = ha_core::stored::KEPT.name;
 /// The read-only snapshots that are sent; they are discarded with the store.
 const SNAPSHOTS: &str = ".ha-failover-rescue";
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::drbd::{facts, role};
 use crate::state::confirmed_policy;
-use crate::state::generations::{Arrival, Generations, PeerGeneration, generation_on};
+use crate::state::generations::{Arrival, Generations, PeerGeneration, UNKNOWN, generation_on};
 use crate::state::resync_markers::{Marker, MarkerKind, UNCONFIRMED_RESYNC_DIR, drbd_object_names};
 use crate::state::root_block::RootBlock;
 use ha_core::model::facts::{Disk, Drbd, Protocol, Role};
@@ -71,8 +71,15 @@ impl<'a> Evidence<'a> {
         }
     }
 
+    /// If the record is lost, the disk is compared as it is. Beside the active node, DRBD may already have made it
+    /// look current, so it is copied in full.
     pub(super) fn arrival(&self) -> Option<Arrival> {
-        self.generations?.arrival()
+        let mut arrival = self.generations?.arrival()?;
+        if arrival.generation == UNKNOWN {
+            arrival.generation = self.generation().unwrap_or(UNKNOWN);
+            arrival.is_older |= self.drbd.primary_peer().is_some();
+        }
+        Some(arrival)
     }
 
     pub(super) fn testimony_for(&self, connection: &Connection) -> Testimony {
@@ -81,6 +88,10 @@ impl<'a> Evidence<'a> {
             known
                 .alone_since
                 .take_if(|_| self.note_caught_up(connection));
+            // Only the active node may have its peer copied in full without a record. At rest, the disks are compared.
+            if known.had == UNKNOWN && self.drbd.role != Role::Primary {
+                known.had = 0;
+            }
             known
         };
         let is_at_rest = self.drbd.role != Role::Primary
