@@ -107,13 +107,13 @@ table! {
         SUPERSEDED_GENERATION = "superseded-generation.json", None, "the applied generation that an edit in effect has superseded",
             "it counts until the next change", "its copy is used. Without that, `boot` uses the applied configuration, and warns";
         DISKS = "disks.json", None, "what the disks last held",
-            "until the replica is wiped or handed back", "its copy is used. Without that, a disk with a complete replica is not attached";
+            "until the replica is wiped or handed back", "its copy is used. Without that, any command records an attached disk anew, and a detached one with a complete replica is not attached";
         WIPED = "wiped.json", None, "the replica that was given up on a disk",
             "until the next wipe", "the disk counts as holding foreign data";
         ARRIVAL = "arrival.json", None, "the Btrfs generation with which the replica returned",
             "until a peer has compared it, or the replica is invalidated or serves", "its copy is used. Without that, the replica is not confirmed: it is compared as it is, or copied in full from the active node";
         PEER_GENERATIONS = "peer-generations.json", None, "the Btrfs generations that the peers have had",
-            "until this replica is overwritten, wiped or handed back", "its copy is used. Without that, the active node has a returning peer copied in full";
+            "until this replica is overwritten, wiped or handed back", "its copy is used. Without that, a returning peer counts as ahead, and refuses a resync until an operator chooses the victim";
         BEFORE_RESYNC = "before-resync.json", None, "with three replicas, DRBD's generations from before an unconfirmed resync",
             "until the resync is confirmed", "after a declared takeover, DRBD may refuse the resync as unrelated data";
         HAD_FENCING_POLICY = "had-fencing-policy", None, "a peer may rely on this node's fencing policy",

@@ -89,7 +89,10 @@ impl StateFiles<'_> {
     }
 
     pub(crate) fn known(&self) -> Result<Option<Known>> {
-        let file = read_mirrored(&agent::noted(self.state_dir, self.store))?;
+        let file = read_mirrored(&agent::noted(self.state_dir, self.store)).map_err(|error| {
+            let remedy = "delete that file, unless etcd was replaced or restored from a backup";
+            ha_failover::Error::new(error.kind(), format!("{}; {remedy}", error.chain()))
+        })?;
         Ok(file.map(|KnownFile(known)| known))
     }
 

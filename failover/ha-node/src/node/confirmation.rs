@@ -189,6 +189,7 @@ impl Node {
             }
         }
         self.record_diskless_peers(drbd);
+        self.repair_record_of_disks(drbd);
         self.ensure_reconnect_watch(drbd);
         let is_uncompared = is_standby && self.awaits_comparison(drbd);
         let has_marker =

@@ -221,6 +221,13 @@ impl Node {
         }
     }
 
+    /// Replaces an unreadable record while DRBD still vouches for the disks. Later it would prevent their attach.
+    pub(super) fn repair_record_of_disks(&self, drbd: &Drbd) {
+        if records(&self.records.state).is_err() {
+            self.record_disks(drbd);
+        }
+    }
+
     /// Forgets the disks, when this node's replica is given up or left to other tools.
     pub(super) fn forget_disks(&self) -> Performed<()> {
         self.records.tidy(|| {

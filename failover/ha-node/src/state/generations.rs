@@ -44,9 +44,11 @@ pub(crate) struct PeerGeneration {
 }
 
 impl PeerGeneration {
+    /// The peer may be newer, so it refuses a resync. It may also be reverted, so it is copied in full once it has caught up.
     fn unknown() -> Self {
         PeerGeneration {
             had: UNKNOWN,
+            alone_since: Some(0),
             ..PeerGeneration::default()
         }
     }
@@ -54,7 +56,9 @@ impl PeerGeneration {
     /// Whether a replica that has arrived like this must be copied in full.
     pub(crate) fn exceeds(self, arrival: Arrival) -> bool {
         let was_detached = self.is_disk_lost || !arrival.has_stayed_attached;
-        self.had > arrival.generation || (self.lost_at > arrival.generation && was_detached)
+        let may_be_newer = self.had == UNKNOWN && self.alone_since.is_some();
+        (self.had > arrival.generation && !may_be_newer)
+            || (self.lost_at > arrival.generation && was_detached)
     }
 
     /// Whether a replica that has arrived like this has transactions that this node lacks, because this
@@ -146,6 +150,11 @@ impl Generations {
             return Ok(());
         }
         write_mirrored(&self.state_dir.join(ARRIVAL_FILE), &arrival)
+    }
+
+    /// Whether the record can be changed. One that cannot be forgotten would have the replica copied again and again.
+    pub(crate) fn can_replace(&self, arrival: Arrival) -> bool {
+        write_mirrored(&self.state_dir.join(ARRIVAL_FILE), &arrival).is_ok()
     }
 
     pub(crate) fn forget_arrival(&self) {

@@ -371,9 +371,12 @@ impl Exchange {
         let mut connections = evidence.resource.connections.iter();
         let has_source = connections
             .any(|it| evidence.is_authority(it) && evidence.is_complete(it) && is_up_to_date(it));
-        let is_older = evidence.arrival().is_some_and(|arrival| arrival.is_older);
-        let may_invalidate = is_older && has_source && evidence.drbd.role != Role::Primary;
-        let Some(records) = evidence.generations.filter(|_| may_invalidate) else {
+        let may_invalidate = has_source && evidence.drbd.role != Role::Primary;
+        let older = evidence
+            .arrival()
+            .filter(|it| it.is_older && may_invalidate);
+        let is_due = |records: &&Generations| older.is_some_and(|it| records.can_replace(it));
+        let Some(records) = evidence.generations.filter(is_due) else {
             return;
         };
         let mut devices = evidence.resource.devices.iter();
