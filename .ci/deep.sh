@@ -123,7 +123,7 @@ publish() {
     mkdir "$copy" && git ls-files -z | xargs -0 cp -P --parents -t "$copy" &&
         sed -i '0,/^publish = false/s//publish = true/' "$copy/Cargo.toml" &&
         cargo package --manifest-path "$copy/Cargo.toml" --target-dir "$target/publish" \
-            -p bounded-read -p confined-fs -p drbd-nl -p lxc-rs -p btrfs-ops
+            -p bounded-read -p bounded-workers -p confined-fs -p drbd-nl -p lxc-rs -p btrfs-ops
 }
 
 # Licences and sources of everything that is linked in.
