@@ -1,19 +1,20 @@
 //! The handle to DRBD: [`Drbd`].
 
-use crate::dump::{self, Depth};
 use crate::error::{ALL_RESOURCES, Error, ErrorKind, Result};
 use crate::events::{Filter, RawEvents};
-use crate::exchange::{Exchange, Failure, Promise};
+use crate::exchange::{Exchange, Failure};
 use crate::family::{self, Family};
 use crate::model::{PeerDeviceRef, ResourceName, State, TimeoutType};
 use crate::op::Operation;
 use crate::outcome::{self, Outcome, Report};
 use crate::run;
-use crate::socket::{Connector, Deadline, Kernel, Transport};
+use crate::socket::{Connector, Deadline, Kernel};
+use crate::source::Source;
+use crate::tasks::{self, CHANGES, PATIENCE, QUERIES, Reader};
 use crate::trace;
 use crate::watch::Watcher;
 use crate::workers::Workers;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// DRBD on this machine, by generic netlink. No process is ever started.
@@ -28,6 +29,8 @@ use std::time::Duration;
 ///
 /// Clones are cheap, and share the idle thread and the socket.
 ///
+/// A function that takes a plain `&Drbd` also works on a simulated node, from `FakeCluster::drbd` of the feature `testing`.
+///
 /// # Examples
 /// ```no_run
 /// use drbd_nl::Drbd;
@@ -41,18 +44,12 @@ use std::time::Duration;
 /// ```
 #[derive(Debug)]
 pub struct Drbd<C: Connector = Kernel> {
-    connector: Arc<C>,
+    pub(crate) connector: Arc<Source<C>>,
     family: Family,
     queries: Arc<Workers>,
-    /// Apart from the queries, because a change may be what ends their hang.
     changes: Arc<Workers>,
-    reader: Reader<C::Transport>,
+    pub(crate) reader: Reader<C::Transport>,
 }
-
-/// The socket of the last snapshot; `None` while a snapshot uses it. It stays
-/// in the event group. The next snapshot skips the old events, or replaces the
-/// socket if they have overflowed its buffer.
-type Reader<T> = Arc<Mutex<Option<T>>>;
 
 // Not derived: the connector need not be `Clone`.
 impl<C: Connector> Clone for Drbd<C> {
@@ -89,6 +86,12 @@ impl Drbd {
     pub fn open() -> Result<Self> {
         Self::with_connector(Kernel)
     }
+
+    /// Whether this is the handle of a `FakeCluster`'s node, whose disks are not those of this machine.
+    #[must_use]
+    pub fn is_fake(&self) -> bool {
+        !matches!(*self.connector, Source::Given(_))
+    }
 }
 
 impl<C: Connector> Drbd<C> {
@@ -97,12 +100,16 @@ impl<C: Connector> Drbd<C> {
     /// # Errors
     /// As [`Drbd::open`].
     pub fn with_connector(connector: C) -> Result<Self> {
+        Self::with_source(Source::Given(connector))
+    }
+
+    pub(crate) fn with_source(connector: Source<C>) -> Result<Self> {
         let family = family::find(&connector)?;
         Ok(Self {
             connector: Arc::new(connector),
             family,
-            queries: Arc::new(Workers::new(2)),
-            changes: Arc::new(Workers::new(64)),
+            queries: Arc::new(Workers::new(QUERIES)),
+            changes: Arc::new(Workers::new(CHANGES)),
             reader: Reader::default(),
         })
     }
@@ -113,7 +120,7 @@ impl<C: Connector> Drbd<C> {
         &self.family
     }
 
-    fn connect(&self, op: &str, target: &str) -> Result<C::Transport> {
+    pub(crate) fn connect(&self, op: &str, target: &str) -> Result<C::Transport> {
         self.connector
             .open()
             .map_err(Error::system(op, target, "socket"))
@@ -230,32 +237,9 @@ where
         alias = "drbdadm status"
     )]
     pub fn snapshot(&self, timeout: Duration) -> Result<State> {
-        let state = self.read_state(timeout);
-        trace::query("snapshot", || ALL_RESOURCES.to_owned(), &state);
-        state
-    }
-
-    fn read_state(&self, timeout: Duration) -> Result<State> {
         let names = || ("snapshot".to_owned(), ALL_RESOURCES.to_owned());
-        let reader = Arc::clone(&self.reader);
-        let worker = self.worker(
-            &self.queries,
-            timeout,
-            names(),
-            move |connector, family, deadline| {
-                snapshot(&*connector, &family, &reader, deadline, names())
-            },
-        );
-        match worker? {
-            Some(Ok(state)) => Ok(state),
-            Some(Err(Failure::Error(error))) => Err(error),
-            Some(Err(Failure::Disturbed | Failure::NoAnswer)) | None => Err(Error::local(
-                "snapshot",
-                ALL_RESOURCES,
-                ErrorKind::Timeout,
-                format!("no complete answer within {timeout:?}"),
-            )),
-        }
+        let answer = on_worker(&self.queries, timeout, names, self.snapshot_task());
+        tasks::snapshot_result(answer, timeout)
     }
 
     /// Runs an operation.
@@ -295,47 +279,36 @@ where
     /// # Errors
     /// As [`Drbd::run`].
     pub fn run_reported(&self, operation: &Operation, timeout: Duration) -> Result<Report> {
-        let report = self.request(operation, timeout);
-        let outcome = report.as_ref().ok().map(|report| report.outcome);
-        outcome::remember(outcome, || {
-            (operation.name().to_owned(), operation.target())
-        });
-        trace::change(operation, &report);
-        report
+        let names = || (operation.name().to_owned(), operation.target());
+        let promise = Arc::default();
+        let task = self.change_task(operation, &promise);
+        let answer = task.and_then(|task| on_worker(&self.changes, timeout, names, task));
+        tasks::change_result(answer, operation, &promise, timeout)
     }
 
-    fn request(&self, operation: &Operation, timeout: Duration) -> Result<Report> {
-        let names = || (operation.name().to_owned(), operation.target());
-        let promise = Arc::new(Promise::default());
-        let shared = Arc::clone(&promise);
-        let task = operation.clone();
-        let labels = names();
-        let transport = self.connect(&labels.0, &labels.1)?;
-        let worker = self.worker(
-            &self.changes,
-            timeout,
-            names(),
-            move |_, family, deadline| {
-                let mut exchange = Exchange::new(transport, family, deadline, labels, shared);
-                run::run(&mut exchange, &task)
-            },
-        );
-        match worker? {
-            Some(Ok(report)) => Ok(report),
-            Some(Err(Failure::Error(error))) => Err(error),
-            // No request that changes something was sent, so the outcome is
-            // known.
-            Some(Err(_)) | None if promise.abandon() => Err(Error::local(
-                operation.name(),
-                operation.target(),
-                ErrorKind::Timeout,
-                format!("nothing could be sent within {timeout:?}"),
-            )),
-            Some(Err(_)) | None => Ok(Report {
-                outcome: Outcome::Unknown,
-                info: Vec::new(),
-            }),
-        }
+    /// Brings about what an operation asks for, and returns whether anything has changed. It can be repeated: an object
+    /// that is to be removed need not exist.
+    ///
+    /// DRBD does not tell whether new settings differ from the old ones, so an operation that sets them always counts as
+    /// a change. `drbd-conf` compares them.
+    ///
+    /// # Errors
+    /// As [`Drbd::run`]; [`ErrorKind::Unknown`] if the kernel has not answered in time.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use drbd_nl::{Drbd, Operation};
+    /// use std::time::Duration;
+    ///
+    /// let down = Operation::Down { resource: "r0".parse()? };
+    /// if Drbd::open()?.ensure(&down, Duration::from_secs(30))? {
+    ///     println!("r0 was up");
+    /// }
+    /// # Ok::<(), std::io::Error>(())
+    /// ```
+    pub fn ensure(&self, operation: &Operation, timeout: Duration) -> Result<bool> {
+        outcome::has_changed(operation, self.run(operation, timeout))
     }
 
     /// Tells which timeout of drbd.conf's `startup` section to use when waiting
@@ -364,16 +337,11 @@ where
         let names = || ("get-timeout-type".to_owned(), peer_device.to_string());
         let (task, labels) = (peer_device.clone(), names());
         let transport = self.connect(&labels.0, &labels.1)?;
-        let worker = self.worker(
-            &self.queries,
-            timeout,
-            names(),
-            move |_, family, deadline| {
-                let mut exchange =
-                    Exchange::new(transport, family, deadline, labels, Arc::default());
-                run::timeout_type(&mut exchange, &task)
-            },
-        );
+        let family = self.family.clone();
+        let worker = on_worker(&self.queries, timeout, names, move |deadline| {
+            let mut exchange = Exchange::new(transport, family, deadline, labels, Arc::default());
+            run::timeout_type(&mut exchange, &task)
+        });
         match worker? {
             Some(Ok(kind)) => Ok(kind),
             Some(Err(Failure::Error(error))) => Err(error),
@@ -470,92 +438,25 @@ where
             timeout,
         )
     }
-
-    /// Runs `task` on a thread of its own; `None` when it takes longer than the
-    /// deadline. Without a deadline no thread is needed.
-    fn worker<R: Send + 'static>(
-        &self,
-        workers: &Workers,
-        timeout: Duration,
-        (op, target): (String, String),
-        task: impl FnOnce(Arc<C>, Family, Deadline) -> R + Send + 'static,
-    ) -> Result<Option<R>> {
-        let connector = Arc::clone(&self.connector);
-        let family = self.family.clone();
-        let deadline = Deadline::after(timeout);
-        if deadline.never() {
-            return Ok(Some(task(connector, family, deadline)));
-        }
-        let result = workers
-            .start(deadline, move || task(connector, family, deadline))
-            .map_err(Error::system(&op, &target, "thread"))?;
-        // A little longer than the worker's own deadline, so that its answer
-        // comes first.
-        let more = Duration::from_millis(20);
-        let until = deadline.later(more);
-        Ok(result.and_then(|result| result.wait(until.left(), until)))
-    }
 }
 
-/// How often the state is read again when it changed during the read.
-const ATTEMPTS: usize = 5;
-
-/// Reads the state until no change was announced during a read. Events come on
-/// the socket of the dumps, between their answers. The last attempt does not
-/// join the events, so that they cannot disturb it.
-fn snapshot<C: Connector>(
-    connector: &C,
-    family: &Family,
-    reader: &Reader<C::Transport>,
-    deadline: Deadline,
-    names: (String, String),
-) -> std::result::Result<State, Failure> {
-    let mut last = None;
-    let mut kept = lock(reader).take();
-    // The attempt on a kept socket is an extra one, because old events can spoil it.
-    for attempt in usize::from(kept.is_none())..=ATTEMPTS {
-        let watching = attempt < ATTEMPTS;
-        let groups = watching.then_some(family.events_group());
-        // One socket for each attempt: an attempt that ends early leaves an
-        // unread dump behind.
-        let transport = match kept.take() {
-            Some(transport) => transport,
-            None => connector
-                .open_member(groups.as_slice())
-                .map_err(Error::system(&names.0, &names.1, "socket"))?,
-        };
-        let (family, names) = (family.clone(), names.clone());
-        let mut exchange = Exchange::new(transport, family, deadline, names, Arc::default());
-        if watching {
-            exchange = exchange.watching();
-        }
-        match dump::read(&mut exchange, Depth::Full) {
-            Ok((mut state, dangling)) => {
-                let still = match exchange.moved() {
-                    Ok(moved) => !moved,
-                    Err(Failure::Disturbed) => false,
-                    Err(failure) => return Err(failure),
-                };
-                state.consistent = watching && still && !dangling;
-                if state.consistent {
-                    let transport = exchange.into_transport();
-                    if transport.is_drained() {
-                        *lock(reader) = Some(transport);
-                    }
-                    return Ok(state);
-                }
-                last = Some(state);
-            }
-            Err(Failure::Disturbed) => {}
-            Err(failure) => return Err(failure),
-        }
-        if deadline.passed() {
-            break;
-        }
+/// Runs `task` on a thread of its own; `None` when it takes longer than the deadline. Without a deadline no thread is needed.
+fn on_worker<R: Send + 'static>(
+    workers: &Workers,
+    timeout: Duration,
+    names: impl FnOnce() -> (String, String),
+    task: impl FnOnce(Deadline) -> R + Send + 'static,
+) -> Result<Option<R>> {
+    let deadline = Deadline::after(timeout);
+    if deadline.never() {
+        return Ok(Some(task(deadline)));
     }
-    last.ok_or(Failure::Disturbed)
-}
-
-fn lock<T>(reader: &Mutex<T>) -> MutexGuard<'_, T> {
-    reader.lock().unwrap_or_else(PoisonError::into_inner)
+    let result = workers
+        .start(deadline, move || task(deadline))
+        .map_err(|error| {
+            let (op, target) = names();
+            Error::system(&op, &target, "thread")(error)
+        })?;
+    let until = deadline.later(PATIENCE);
+    Ok(result.and_then(|result| result.wait(until.left(), until)))
 }

@@ -204,6 +204,12 @@ impl Error {
         self
     }
 
+    /// An error of your own, for tests of the code that handles these.
+    #[must_use]
+    pub fn custom(kind: ErrorKind, operation: &'static str, target: &str, message: &str) -> Self {
+        Self::local(operation, target, kind, message)
+    }
+
     /// What kind of failure it is.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {

@@ -36,6 +36,21 @@ pub struct Family {
 }
 
 impl Family {
+    /// Stands for a module that has not been loaded. No message has its id.
+    pub(crate) fn absent() -> Self {
+        Self {
+            id: 0,
+            version: 0,
+            dialect: Dialect::V84,
+            max_attr: 0,
+            release: None,
+            core: Core::V84,
+            core_release: None,
+            events_group: ctrl::GENL_ID_CTRL.into(),
+            commands: Vec::new(),
+        }
+    }
+
     /// Whether the kernel has a command.
     #[must_use]
     pub fn has(&self, command: u8) -> bool {

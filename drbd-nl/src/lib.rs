@@ -26,7 +26,8 @@
 //! | Read the state | [`Drbd::snapshot`], [`State`], [`Resource`], [`Device`], [`Connection`], [`PeerDevice`] |
 //! | Promote, demote, take down | [`Drbd::primary`], [`Drbd::secondary`], [`Drbd::down`], [`Outcome`] |
 //! | Make any other change | [`Drbd::run`], [`Operation`]; the settings [`ResourceOptions`], [`DiskOptions`], [`NetOptions`] |
-//! | Follow changes | [`Drbd::watch`], [`Watcher`], [`Update`]; a [`Change`] has the old and the new [`ObjectState`] |
+//! | Make it so, and learn whether that changed anything | [`Drbd::ensure`] |
+//! | Follow changes | [`Drbd::watch`], [`Watcher::start`], [`Watcher`], [`Update`]; a [`Change`] has the old and the new [`ObjectState`] |
 //! | Wait for a state | [`Watcher::wait_for`], [`Watcher::wait_connect`], [`Watcher::wait_sync`] |
 //! | Read the kernel's events | [`Drbd::events`], [`RawEvents`], [`Event`] |
 //! | Evaluate a state | [`Resource::promotion_obstacles`], [`Resource::demotion_risks`], [`PeerDevice::progress`] |
@@ -65,18 +66,15 @@
 //! | feature | adds |
 //! |---|---|
 //! | `serde` | `Serialize` and `Deserialize` for state and events; drbdsetup's JSON in the module `json` |
-//! | `tokio` | `Watcher::into_stream` and `RawEvents::into_stream` |
+//! | `tokio` | `AsyncDrbd`, with changes and waits as futures; `Watcher::into_stream` and `RawEvents::into_stream` |
 //! | `tracing` | a `debug` event for each change and a `trace` event for each query, with the target `drbd_nl` |
 //! | `testing` | the module `testing`: a simulated kernel, for tests of programs that use this crate |
 //! | `unstable-wire` | documentation of the internal modules, which may change at any time |
 //!
-//! # Calls block
+//! # Blocking and async
 //!
-//! A request blocks its thread until the kernel answers or its time is over. An
-//! async program makes it on a thread that may block, for example
-//! `spawn_blocking(move || drbd.primary(&r0, limit)?.done()).await` with tokio
-//! and a clone of the handle. Dropping that future does not cancel the request.
-//! With the feature `tokio`, `Watcher::into_stream` gives updates as a stream.
+//! A call of [`Drbd`] blocks its thread until the kernel answers or its time is over. With the feature `tokio`,
+//! `AsyncDrbd` has the same calls as futures, and says what dropping one does.
 //!
 //! # A status printer
 //!
@@ -146,6 +144,8 @@
 #[cfg(not(target_os = "linux"))]
 compile_error!("drbd-nl uses Linux's generic netlink, and builds only for Linux");
 
+#[cfg(feature = "tokio")]
+mod asynchronous;
 mod client;
 mod dialect;
 mod dump;
@@ -168,8 +168,10 @@ mod op;
 mod outcome;
 mod recover;
 mod run;
+mod source;
 #[cfg(feature = "tokio")]
 mod stream;
+mod tasks;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod trace;
@@ -191,6 +193,8 @@ pub mod wire;
 #[doc = include_str!("../README.md")]
 struct Readme;
 
+#[cfg(feature = "tokio")]
+pub use asynchronous::AsyncDrbd;
 pub use client::Drbd;
 pub use dialect::{Core, Dialect, Release};
 pub use error::{Error, ErrorKind, Result};

@@ -651,6 +651,25 @@ impl Operation {
         }
     }
 
+    /// Whether it takes a resource, a volume, a disk or a connection away.
+    #[must_use]
+    pub fn removes(&self) -> bool {
+        matches!(
+            self,
+            Self::Down { .. }
+                | Self::DelResource { .. }
+                | Self::DelMinor { .. }
+                | Self::Detach { .. }
+                | Self::DetachFailingIo { .. }
+                | Self::DetachForGood { .. }
+                | Self::Disconnect { .. }
+                | Self::DisconnectUnilaterally { .. }
+                | Self::DelConnection { .. }
+                | Self::DelConnectionUnilaterally { .. }
+                | Self::DelPath { .. }
+        )
+    }
+
     /// Tells whether a kernel accepts the settings of this operation, without asking it:
     /// [`Drbd::run`] refuses them in the same way before anything is sent.
     ///

@@ -6,7 +6,7 @@ use crate::model::{
     ConnectionRef, DiskState, Minor, NetOptions, Resource, Role, Sectors, Text, Uuid, VolumeNumber,
 };
 use crate::op::Operation;
-use crate::outcome::{self, Outcome};
+use crate::outcome::Outcome;
 use crate::socket::{Connector, Deadline};
 use std::fmt;
 use std::time::Duration;
@@ -205,7 +205,6 @@ where
             }
             changed |= last == Outcome::Done;
         }
-        outcome::remember(Some(last), || (OP.to_owned(), resource.to_string()));
         Ok(last)
     }
 }

@@ -12,6 +12,7 @@
 
 use crate::dialect::Release;
 use crate::model::Sectors;
+pub use crate::source::Endpoint;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, getsockname,
@@ -97,6 +98,15 @@ impl Deadline {
     #[must_use]
     pub fn passed(&self) -> bool {
         self.left().is_zero()
+    }
+
+    /// When it passes, if that is in the future and not never.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn instant(self) -> Option<Instant> {
+        match self.0 {
+            Limit::At(at) => Some(at),
+            Limit::Passed | Limit::Never => None,
+        }
     }
 
     /// This much later.
@@ -216,25 +226,25 @@ pub trait Connector: Debug {
 pub struct Kernel;
 
 impl Connector for Kernel {
-    type Transport = Socket;
+    type Transport = Endpoint;
 
-    fn open(&self) -> io::Result<Socket> {
+    fn open(&self) -> io::Result<Endpoint> {
         let socket = Socket::open(0)?;
         // Error texts, and errors without a copy of the request. Kernels before
         // 4.12 have neither option and work without.
         let _ = socket.set(libc::NETLINK_EXT_ACK, 1);
         let _ = socket.set(libc::NETLINK_CAP_ACK, 1);
-        Ok(socket)
+        Ok(Endpoint::Kernel(socket))
     }
 
-    fn open_member(&self, groups: &[u32]) -> io::Result<Socket> {
+    fn open_member(&self, groups: &[u32]) -> io::Result<Endpoint> {
         // The call that binds the socket also joins groups 1 to 32.
         let bit = |group: u32| 1u32.checked_shl(group.wrapping_sub(1)).unwrap_or(0);
         let mut socket = Socket::open(groups.iter().fold(0, |bits, &group| bits | bit(group)))?;
         for &group in groups.iter().filter(|&&group| bit(group) == 0) {
             socket.join(group)?;
         }
-        Ok(socket)
+        Ok(Endpoint::Kernel(socket))
     }
 
     fn release(&self) -> Option<Release> {

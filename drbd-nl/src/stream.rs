@@ -2,9 +2,9 @@
 
 use crate::error::{ALL_RESOURCES, Error, Result};
 use crate::events::{RawEvent, RawEvents};
-use crate::model::State;
+use crate::model::{ResourceName, State};
 use crate::socket::{Connector, Deadline, Kernel, Transport};
-use crate::wait::Wait;
+use crate::wait::{Awaited, Wait};
 use crate::watch::{Reading, Update, Watcher};
 use futures_core::Stream;
 use std::future::poll_fn;
@@ -131,11 +131,39 @@ impl<T: Transport + AsFd> Updates<T> {
         &mut self,
         timeout: Duration,
         wanted: impl FnMut(&State) -> bool,
-    ) -> Result<()>
-    where
-        T: Unpin,
-    {
-        let mut wait = Wait::for_state(timeout, wanted);
+    ) -> Result<()> {
+        self.wait(Wait::for_state(timeout, wanted)).await
+    }
+
+    /// As [`Watcher::wait_connect`]. Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Watcher::wait_connect`].
+    pub async fn wait_connect(&mut self, resource: &ResourceName, timeout: Duration) -> Result<()> {
+        self.wait(Awaited::CONNECT.of(resource, timeout)).await
+    }
+
+    /// As [`Watcher::wait_sync`]. Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Watcher::wait_sync`].
+    pub async fn wait_sync(&mut self, resource: &ResourceName, timeout: Duration) -> Result<()> {
+        self.wait(Awaited::SYNC.of(resource, timeout)).await
+    }
+
+    /// As [`Watcher::wait_disconnect`]. Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Watcher::wait_disconnect`].
+    pub async fn wait_disconnect(
+        &mut self,
+        resource: &ResourceName,
+        timeout: Duration,
+    ) -> Result<()> {
+        self.wait(Awaited::DISCONNECT.of(resource, timeout)).await
+    }
+
+    async fn wait(&mut self, mut wait: Wait<'_, impl FnMut(&State) -> bool>) -> Result<()> {
         let (start, mut timeout) = (Instant::now(), Duration::ZERO);
         loop {
             let read = if timeout.is_zero() {

@@ -63,7 +63,7 @@ impl<T: Transport> Watcher<T> {
     /// ```
     #[doc(alias = "drbdsetup wait-connect", alias = "drbdadm wait-connect")]
     pub fn wait_connect(&mut self, resource: &ResourceName, timeout: Duration) -> Result<()> {
-        self.wait_resource("wait-connect", resource, timeout, Resource::is_connected)
+        self.wait(Awaited::CONNECT.of(resource, timeout))
     }
 
     /// Waits until every volume of a resource is current here and at every peer
@@ -84,7 +84,7 @@ impl<T: Transport> Watcher<T> {
     /// ```
     #[doc(alias = "drbdsetup wait-sync", alias = "drbdadm wait-sync")]
     pub fn wait_sync(&mut self, resource: &ResourceName, timeout: Duration) -> Result<()> {
-        self.wait_resource("wait-sync", resource, timeout, Resource::is_in_sync)
+        self.wait(Awaited::SYNC.of(resource, timeout))
     }
 
     /// Waits until no connection of a resource is up.
@@ -92,24 +92,7 @@ impl<T: Transport> Watcher<T> {
     /// # Errors
     /// As [`Watcher::wait_connect`].
     pub fn wait_disconnect(&mut self, resource: &ResourceName, timeout: Duration) -> Result<()> {
-        self.wait_resource("wait-disconnect", resource, timeout, |resource| {
-            !resource.connections.iter().any(Connection::is_connected)
-        })
-    }
-
-    fn wait_resource(
-        &mut self,
-        op: &'static str,
-        name: &ResourceName,
-        timeout: Duration,
-        wanted: impl Fn(&Resource) -> bool,
-    ) -> Result<()> {
-        self.wait(Wait {
-            resource: Some((op, name)),
-            ..Wait::for_state(timeout, |state: &State| {
-                state.by_name(name).is_some_and(&wanted)
-            })
-        })
+        self.wait(Awaited::DISCONNECT.of(resource, timeout))
     }
 
     fn wait(&mut self, mut wait: Wait<'_, impl FnMut(&State) -> bool>) -> Result<()> {
@@ -120,6 +103,30 @@ impl<T: Transport> Watcher<T> {
                 Continue(next) => timeout = next,
                 Break(result) => return result,
             }
+        }
+    }
+}
+
+/// A state of a resource, with the name of the call that waits for it.
+#[derive(Clone, Copy)]
+pub(crate) struct Awaited(&'static str, fn(&Resource) -> bool);
+
+impl Awaited {
+    pub(crate) const CONNECT: Self = Self("wait-connect", Resource::is_connected);
+    pub(crate) const SYNC: Self = Self("wait-sync", Resource::is_in_sync);
+    pub(crate) const DISCONNECT: Self = Self("wait-disconnect", |resource| {
+        !resource.connections.iter().any(Connection::is_connected)
+    });
+
+    pub(crate) fn of(
+        self,
+        name: &ResourceName,
+        timeout: Duration,
+    ) -> Wait<'_, impl FnMut(&State) -> bool> {
+        let wanted = move |state: &State| state.by_name(name).is_some_and(self.1);
+        Wait {
+            resource: Some((self.0, name)),
+            ..Wait::for_state(timeout, wanted)
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::error::{ALL_RESOURCES, Error, ErrorKind, Result};
 use crate::events::{Filter, GRACE, Item, RawEvent, RawEvents};
-use crate::family::Family;
+use crate::family::{self, Family};
 use crate::initial_state::InitialState;
 use crate::model::{
     Action, Change, Event, EventKind, HelperEvent, Resource, SplitBrain, State, difference, merge,
@@ -95,6 +95,17 @@ const OP: &str = "watch";
 /// How often a poll loop checks whether the other thread has read the state.
 const FETCH_POLL: Duration = Duration::from_millis(20);
 
+impl Watcher {
+    /// Like [`Drbd::watch`](crate::Drbd::watch), but the module need not be loaded. Until it is, the model is empty, and
+    /// the waits fail with [`ErrorKind::ModuleNotLoaded`]. The first update is then [`Update::ModuleLoaded`].
+    ///
+    /// # Errors
+    /// As [`Drbd::watch`](crate::Drbd::watch); [`ErrorKind::Unsupported`] for an unsupported module.
+    pub fn start() -> Result<Self> {
+        Self::start_on(&Kernel)
+    }
+}
+
 impl<T: Transport> Watcher<T> {
     /// How long an event that came early waits for the missing ones.
     pub const PATIENCE: Duration = Duration::from_millis(500);
@@ -106,8 +117,32 @@ impl<T: Transport> Watcher<T> {
         family: &Family,
         filter: Filter,
     ) -> Result<Self> {
+        let mut watcher = Self::join(connector, family, filter)?;
+        watcher.state = watcher.read_state(false, Self::DUMP_LIMIT, Reading::InPlace)?;
+        watcher.apply_early();
+        watcher.ready.clear();
+        Ok(watcher)
+    }
+
+    pub(crate) fn start_on(connector: &impl Connector<Transport = T>) -> Result<Self> {
+        // It listens before the lookup, so that it cannot miss the module.
+        let mut waiting = Self::join(connector, &Family::absent(), Filter::default())?;
+        (waiting.unloaded, waiting.stale) = (true, true);
+        let opened = family::find(connector)
+            .and_then(|family| Self::open(connector, &family, Filter::default()));
+        match opened {
+            Err(error) if error.kind() == ErrorKind::ModuleNotLoaded => Ok(waiting),
+            opened => opened,
+        }
+    }
+
+    fn join(
+        connector: &impl Connector<Transport = T>,
+        family: &Family,
+        filter: Filter,
+    ) -> Result<Self> {
         let events = RawEvents::join(connector, family);
-        let mut watcher = Self {
+        Ok(Self {
             events: events.map_err(|error| error.named(OP, filter.target()))?,
             state: State::empty(),
             obsolete: Vec::new(),
@@ -121,11 +156,7 @@ impl<T: Transport> Watcher<T> {
             unloaded: false,
             reloaded: false,
             filter,
-        };
-        watcher.state = watcher.read_state(false, Self::DUMP_LIMIT, Reading::InPlace)?;
-        watcher.apply_early();
-        watcher.ready.clear();
-        Ok(watcher)
+        })
     }
 
     /// Sets how long an event that came early waits for the missing ones,
@@ -139,7 +170,7 @@ impl<T: Transport> Watcher<T> {
         self.events.set_receive_buffer(bytes);
     }
 
-    /// The family it watches.
+    /// The family it watches. Its id is 0 if the module has not been loaded yet.
     #[must_use]
     pub fn family(&self) -> &Family {
         self.events.family()

@@ -2,6 +2,8 @@
 //! and it behaves as DRBD does.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
+#[path = "fake/asynchronous.rs"]
+mod asynchronous;
 #[path = "fake/deadlines.rs"]
 mod deadlines;
 #[path = "fake/errors.rs"]

@@ -29,9 +29,14 @@ mod kernel;
 mod queue;
 mod socket;
 
+use crate::client::Drbd;
 use crate::dialect::Dialect;
+use crate::error::Result;
 use crate::model::{DiskState, Minor, ResourceName, State, Text, VolumeNumber};
 use crate::socket::Connector;
+use crate::socket::Kernel;
+use crate::source::{Endpoint, Source};
+use crate::watch::Watcher;
 use kernel::{Cluster, Fault};
 use queue::Shared;
 pub use socket::FakeSocket;
@@ -90,6 +95,26 @@ impl FakeCluster {
             cluster: self.clone(),
             node: self.lock().index(name),
         }
+    }
+
+    /// The handle of a node. It has the same type as that of [`Drbd::open`], and converts to an `AsyncDrbd`.
+    ///
+    /// # Errors
+    /// As [`Drbd::open`].
+    pub fn drbd(&self, node: &str) -> Result<Drbd> {
+        Drbd::with_source(self.source(node))
+    }
+
+    /// [`Watcher::start`] on a node.
+    ///
+    /// # Errors
+    /// As [`Watcher::start`].
+    pub fn watcher(&self, node: &str) -> Result<Watcher> {
+        Watcher::start_on(&self.source(node))
+    }
+
+    fn source(&self, node: &str) -> Source<Kernel> {
+        Source::Simulated(self.node(node), Endpoint::Simulated)
     }
 
     /// Adds a disk with new metadata to a node.

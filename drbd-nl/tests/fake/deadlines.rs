@@ -167,6 +167,21 @@ impl Case {
         watcher
     }
 
+    /// Runs an async change that the kernel never answers.
+    fn unanswered<T>(&self, change: impl AsyncFnOnce(drbd_nl::AsyncDrbd) -> T) -> T {
+        self.pair.cluster.ignore_next("node1");
+        block_on(change(self.pair.cluster.drbd("node1").unwrap().into()))
+    }
+
+    fn stream_times_out(
+        &self,
+        wait: impl AsyncFnOnce(drbd_nl::Updates<Gated>) -> Result<()>,
+    ) -> bool {
+        timed_out(block_on(async {
+            wait(self.watcher().into_stream()?).await
+        }))
+    }
+
     /// Reads updates until there are no more.
     fn updates(&self, style: Style) -> bool {
         let mut watcher = AnyWatcher::new(style, self.watcher());
@@ -184,6 +199,13 @@ impl Case {
     }
 }
 
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime.unwrap().block_on(future)
+}
+
 fn timed_out<T>(result: Result<T>) -> bool {
     result.is_err_and(|error| error.kind() == ErrorKind::Timeout)
 }
@@ -199,6 +221,31 @@ type Row = (&'static str, fn(&Case) -> bool);
 const REQUESTS: &[Row] = &[
     ("client.rs snapshot", |c| {
         timed_out(c.hung().snapshot(LIMIT))
+    }),
+    ("client.rs ensure", |c| {
+        c.hung().ensure(&connect(0), LIMIT).is_err()
+    }),
+    ("asynchronous.rs run", |c| {
+        unknown(c.unanswered(async |it| it.run(&Operation::Down { resource: r0() }, LIMIT).await))
+    }),
+    ("asynchronous.rs ensure", |c| {
+        c.unanswered(async |it| it.ensure(&Operation::Down { resource: r0() }, LIMIT).await)
+            .is_err()
+    }),
+    ("asynchronous.rs primary", |c| {
+        unknown(c.unanswered(async |it| it.primary(&r0(), LIMIT).await))
+    }),
+    ("asynchronous.rs secondary", |c| {
+        unknown(c.unanswered(async |it| it.secondary(&r0(), LIMIT).await))
+    }),
+    ("asynchronous.rs down", |c| {
+        unknown(c.unanswered(async |it| it.down(&r0(), LIMIT).await))
+    }),
+    ("asynchronous.rs change", |c| {
+        unknown(c.unanswered(async |it| {
+            it.change(&r0(), LIMIT, |drbd, left| drbd.down(&r0(), left))
+                .await?
+        }))
     }),
     ("client.rs run", |c| {
         unknown(c.hung().run(&connect(0), LIMIT))
@@ -241,6 +288,16 @@ const WAITS: &[Row] = &[
     ("stream.rs recv", |c| c.updates(Style::Async)),
     ("wait.rs wait_for", |c| c.wait_for(Style::Blocking)),
     ("stream.rs wait_for", |c| c.wait_for(Style::Async)),
+    ("stream.rs wait_connect", |c| {
+        c.stream_times_out(async |mut it| it.wait_connect(&r0(), LIMIT).await)
+    }),
+    ("stream.rs wait_sync", |c| {
+        c.stream_times_out(async |mut it| it.wait_sync(&r0(), LIMIT).await)
+    }),
+    ("stream.rs wait_disconnect", |c| {
+        c.pair.cluster.heal("node1", "node2");
+        c.stream_times_out(async |mut it| it.wait_disconnect(&r0(), LIMIT).await)
+    }),
     ("wait.rs wait_connect", |c| {
         timed_out(c.watcher().wait_connect(&r0(), LIMIT))
     }),
@@ -341,6 +398,10 @@ fn every_function_with_a_timeout_is_covered_by_the_timeout_test() {
     // Their durations are no timeouts.
     found.remove("decide.rs since");
     found.remove("watch.rs set_patience");
+    // The first three have no timeout. The last keeps it with the code of `run`; a simulated node's queries cannot hang.
+    for name in ["open", "start", "watch", "snapshot"] {
+        found.remove(&format!("asynchronous.rs {name}"));
+    }
     let listed = REQUESTS.iter().chain(WAITS).map(|row| row.0.to_owned());
     assert_eq!(found, listed.collect());
 }

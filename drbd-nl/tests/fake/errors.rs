@@ -27,23 +27,13 @@ fn unanswered_down(pair: &Pair) -> Outcome {
 }
 
 #[test]
-fn an_unknown_outcome_names_its_call_and_resource() {
-    let pair = Pair::in_sync(Dialect::V84);
-    let outcome = unanswered_down(&pair);
-    let error = outcome.done().unwrap_err();
-    assert_eq!(
-        (error.kind(), names(&error)),
-        (ErrorKind::Unknown, ("down", "r0"))
-    );
+fn an_unknown_outcome_is_an_error_that_may_have_taken_effect() {
+    let error = unanswered_down(&Pair::in_sync(Dialect::V84))
+        .done()
+        .unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unknown);
     assert!(error.may_have_taken_effect());
     assert_eq!(io::Error::from(error).kind(), io::ErrorKind::TimedOut);
-
-    // Another thread and a later change do not lend their names.
-    let elsewhere = std::thread::spawn(move || outcome.done()).join().unwrap();
-    pair.done(0, Operation::Secondary { resource: r0() });
-    for result in [elsewhere, outcome.done()] {
-        assert_eq!(names(&result.unwrap_err()), ("change", "DRBD"));
-    }
 }
 
 #[test]

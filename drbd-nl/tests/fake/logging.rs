@@ -65,8 +65,10 @@ fn each_request_logs_one_event_without_secrets() {
     let refused = drbd.secondary(&r0(), TIMEOUT).unwrap_err();
     pair.cluster.ignore_next("node1");
     let unanswered = drbd
-        .down(&r0(), Duration::from_millis(100))
-        .and_then(Outcome::done)
+        .ensure(
+            &Operation::Down { resource: r0() },
+            Duration::from_millis(100),
+        )
         .unwrap_err();
     assert_eq!(
         LINES.take(),

@@ -92,6 +92,18 @@ impl<C: Connector<Transport: Send> + Send + Sync + 'static> Pair<C> {
     }
 
     pub(crate) fn run(&self, side: usize, operation: &Operation) -> Result<Outcome, Error> {
+        // One of the real nodes uses the async form, so that the sequences compare it with the blocking one.
+        if self.is_real && side == 0 {
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build();
+            return runtime.unwrap().block_on(async {
+                drbd_nl::AsyncDrbd::open()
+                    .await?
+                    .run(operation, TIMEOUT)
+                    .await
+            });
+        }
         self.nodes[side].run(operation, TIMEOUT)
     }
 
