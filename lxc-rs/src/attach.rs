@@ -7,21 +7,20 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags};
 
 use crate::call::Call;
 use crate::container::Container;
-use crate::ended::{Ended, Nothing, broken, ended};
+use crate::ended::{Ended, Nothing, broken, ended, outcome};
 use crate::error::{ErrorKind, Result};
 use crate::os::without_sigpipe;
 use crate::runner::{Helper, Next};
-use crate::state::Outcome;
+use crate::state::{Outcome, Unknown};
 use crate::sys;
 use crate::sys::Version;
-use crate::trace;
 use crate::wire::{Attach, Event, Reply, Verb};
 
 /// A command to run inside a container.
@@ -39,7 +38,7 @@ use crate::wire::{Attach, Event, Reply, Verb};
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct AttachCommand {
-    attach: Attach,
+    pub(crate) attach: Attach,
     stdin: Vec<u8>,
 }
 
@@ -101,8 +100,7 @@ impl AttachCommand {
         self
     }
 
-    /// The directory inside the container; the root directory if it does not
-    /// exist.
+    /// The directory inside the container. The command fails if its user cannot enter it.
     pub fn current_dir(mut self, dir: impl Into<OsString>) -> Self {
         self.attach.cwd = dir.into().into_vec();
         self
@@ -249,15 +247,18 @@ impl Nothing for AttachOutput {}
 impl Container {
     /// Runs a command inside the container and collects its output.
     ///
-    /// At the deadline the command is killed; processes that it started may
-    /// continue in the container. Output that they write after the command has
-    /// ended is not collected. The output is kept in memory.
+    /// At the deadline the command is killed with all processes that it has started, and [`Unknown`] has the output so
+    /// far. That needs Linux 5.14 and the right to create a cgroup (v2); otherwise only its process group is killed.
+    ///
+    /// If it ends in time, the daemons that it has started continue, and their later output is not collected. The output is
+    /// kept in memory.
     ///
     /// # Errors
     ///
     /// [`ErrorKind::NotRunning`]; [`ErrorKind::ExecFailed`] with the errno if
     /// the command cannot be executed; [`ErrorKind::InvalidInput`] for a
-    /// command without a name; [`ErrorKind::Refused`] if attaching failed.
+    /// command without a name; [`ErrorKind::Io`] for a missing working directory;
+    /// [`ErrorKind::Refused`] if attaching failed.
     ///
     /// # Examples
     ///
@@ -281,80 +282,35 @@ impl Container {
         deadline: Duration,
     ) -> Result<Outcome<AttachOutput>> {
         let call = self.attach_call(command, deadline)?;
-        let no_pipe = |error| self.io("attach", "no pipe", error);
-        let (input, to_command) = io::pipe().map_err(no_pipe)?;
-        let (from_command, output) = io::pipe().map_err(no_pipe)?;
-        let (errors_from_command, errors) = io::pipe().map_err(no_pipe)?;
-        let helper = call.begin(Some([input.into(), output.into(), errors.into()]))?;
+        let (pipes, stdio) = self.pipes()?;
+        let helper = call.begin(Some(stdio))?;
         let mut streams = Streams {
             input: (!command.stdin.is_empty())
-                .then_some((OwnedFd::from(to_command).into(), &command.stdin)),
-            output: Stream::new(from_command),
-            errors: Stream::new(errors_from_command),
+                .then_some((OwnedFd::from(pipes.stdin).into(), &command.stdin)),
+            output: Stream::new(pipes.stdout),
+            errors: Stream::new(pipes.stderr),
         };
         let ended = streams.converse(&call, helper)?;
         let (stdout, stderr) = (streams.output.content, streams.errors.content);
-        Ok(match self.exit(&call, &command.attach, ended)? {
+        Ok(match exit(&call, &command.attach, ended)? {
             Outcome::Done(status) => Outcome::Done(AttachOutput {
                 status,
                 stdout,
                 stderr,
             }),
-            Outcome::Unknown(unknown) => Outcome::Unknown(unknown),
+            Outcome::Unknown(unknown) => Outcome::Unknown(Unknown {
+                stdout,
+                stderr,
+                ..unknown
+            }),
         })
     }
 
-    /// Starts a command inside the container with the caller's descriptors as
-    /// standard input, output and error, and does not wait for its end. The
-    /// command's own input ([`AttachCommand::stdin`]) is not used.
-    ///
-    /// A file keeps its owner and mode, but a privileged container can reopen it
-    /// through `/proc` and change it. Pass pipes to a container that you do not trust.
-    ///
-    /// Blocks until the command is about to be executed. If it cannot be
-    /// executed, [`AttachChild::wait`] returns the error.
-    ///
-    /// # Errors
-    ///
-    /// As [`Container::attach_run`]; [`ErrorKind::Timeout`] if it was not
-    /// started by the deadline; it will not be started later.
-    #[doc(alias = "lxc_attach_run_command")]
-    pub fn attach_spawn(
+    pub(crate) fn attach_call(
         &self,
         command: &AttachCommand,
-        stdio: [OwnedFd; 3],
         deadline: Duration,
-    ) -> Result<AttachChild<'_>> {
-        // The caller decides how long it may run.
-        let mut call = self.attach_call(command, Duration::MAX)?;
-        let mut helper = call.begin(Some(stdio))?;
-        call.deadline = deadline;
-        helper.until(Instant::now().checked_add(deadline));
-        match helper.next(&[]) {
-            Ok(Next::Event(Event::Attached { pid })) => {
-                helper.until(None);
-                call.trace(None);
-                Ok(AttachChild {
-                    container: self,
-                    attach: command.attach.clone(),
-                    pid: pid.cast_unsigned(),
-                    helper: Some(helper),
-                    status: None,
-                })
-            }
-            Ok(last) => {
-                let ended = self.exit(&call, &command.attach, ended(&call, helper, last))?;
-                let error = ended.done().map(|_| "it ended before it was started");
-                Err(match error {
-                    Err(error) => error,
-                    Ok(detail) => call.error(ErrorKind::Helper, detail).after_change(),
-                })
-            }
-            Err(error) => Err(broken(&call, helper, error)),
-        }
-    }
-
-    fn attach_call(&self, command: &AttachCommand, deadline: Duration) -> Result<Call<'_>> {
+    ) -> Result<Call<'_>> {
         let attach = &command.attach;
         let verb = Verb::Attach {
             attach: attach.clone(),
@@ -384,120 +340,31 @@ impl Container {
         }
         Ok(call)
     }
+}
 
-    /// The result of the command, from the end of the helper.
-    fn exit(&self, call: &Call<'_>, attach: &Attach, ended: Ended) -> Result<Outcome<ExitStatus>> {
-        match ended {
-            Ended::Reply(Reply::Exited { status }, _) => {
-                Ok(Outcome::Done(ExitStatus::from_raw(status)))
-            }
-            Ended::Reply(Reply::ExecFailed { errno }, log) => {
-                let program = attach
-                    .argv
-                    .first()
-                    .map(|name| String::from_utf8_lossy(name));
-                let detail = format!("{} cannot be executed", program.unwrap_or_default());
-                let cause = io::Error::from_raw_os_error(errno);
-                Err(call
-                    .error(ErrorKind::ExecFailed, detail)
-                    .os(cause)
-                    .with_log(log))
-            }
-            ended => self.outcome(call, ended),
+/// The result of the command, from the end of the helper.
+pub(crate) fn exit(call: &Call<'_>, attach: &Attach, ended: Ended) -> Result<Outcome<ExitStatus>> {
+    match ended {
+        Ended::Reply(Reply::Exited { status }, _) => {
+            Ok(Outcome::Done(ExitStatus::from_raw(status)))
         }
+        Ended::Reply(Reply::ExecFailed { errno }, log) => {
+            let program = attach
+                .argv
+                .first()
+                .map(|name| String::from_utf8_lossy(name));
+            let detail = format!("{} cannot be executed", program.unwrap_or_default());
+            let cause = io::Error::from_raw_os_error(errno);
+            Err(call
+                .error(ErrorKind::ExecFailed, detail)
+                .os(cause)
+                .with_log(log))
+        }
+        ended => outcome(call, ended),
     }
 }
 
 impl Nothing for ExitStatus {}
-
-/// A command that runs inside a container.
-///
-/// When it is dropped, the command continues; it ends with the container.
-#[must_use = "dropping this leaves the command running"]
-pub struct AttachChild<'a> {
-    container: &'a Container,
-    attach: Attach,
-    pid: u32,
-    /// `None` once the status is known.
-    helper: Option<Helper>,
-    status: Option<ExitStatus>,
-}
-
-impl AttachChild<'_> {
-    /// The process id, as this process sees it.
-    #[must_use]
-    pub fn pid(&self) -> u32 {
-        self.pid
-    }
-
-    /// Sends a signal to the command. A later process with the same number
-    /// never gets it.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::NotRunning`] if the command has ended.
-    pub fn signal(&mut self, number: u8) -> Result<()> {
-        let ended = || {
-            let detail = "the command has ended";
-            self.container
-                .error("signal", ErrorKind::NotRunning, detail)
-        };
-        let sent = match &mut self.helper {
-            Some(helper) => helper.signal(number).map_err(|_| ended()),
-            None => Err(ended()),
-        };
-        let container = self.container.name().as_str();
-        trace::change("signal", container, trace::failure(&sent));
-        sent
-    }
-
-    /// Waits until the command has ended. At the deadline it continues, and
-    /// this can be called again. Zero means no waiting.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::ExecFailed`] with the errno if it could not be executed,
-    /// [`ErrorKind::Helper`].
-    pub fn wait(&mut self, deadline: Duration) -> Result<Option<ExitStatus>> {
-        let Some(mut helper) = self.helper.take() else {
-            return Ok(self.status);
-        };
-        let call = self.container.call("attach", Verb::Check, deadline);
-        let now = Instant::now();
-        helper.until(now.checked_add(deadline.max(Duration::from_millis(1))));
-        match helper.next(&[]) {
-            Ok(Next::TimedOut) => {
-                helper.until(None);
-                self.helper = Some(helper);
-                Ok(None)
-            }
-            Ok(last) => {
-                let ended = ended(&call, helper, last);
-                let status = self.container.exit(&call, &self.attach, ended)?.done()?;
-                self.status = Some(status);
-                Ok(self.status)
-            }
-            Err(error) => Err(broken(&call, helper, error)),
-        }
-    }
-}
-
-impl std::fmt::Debug for AttachChild<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("AttachChild")
-            .field("pid", &self.pid)
-            .field("status", &self.status)
-            .finish_non_exhaustive()
-    }
-}
-
-impl Drop for AttachChild<'_> {
-    fn drop(&mut self) {
-        if let Some(helper) = self.helper.take() {
-            helper.detach();
-        }
-    }
-}
 
 /// The three pipes of a command.
 struct Streams<'a> {

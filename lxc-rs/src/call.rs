@@ -1,9 +1,9 @@
 //! A call that a helper process makes.
 
-use std::io;
+use std::io::{self, PipeReader};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::error::{Error, ErrorKind, Result};
@@ -23,9 +23,30 @@ pub(crate) struct Call<'a> {
     pub(crate) deadline: Duration,
     /// A helper that was started for it before.
     pub(crate) prepared: Option<&'a Mutex<Option<PreparedCall>>>,
+    /// Is closed when the future of an async call is dropped.
+    pub(crate) dropped: Option<&'a Arc<PipeReader>>,
 }
 
-impl Call<'_> {
+impl<'a> Call<'a> {
+    pub(crate) fn new(
+        name: &'static str,
+        lxcpath: &'a LxcPath,
+        container: &'a ContainerName,
+        verb: Verb,
+        deadline: Duration,
+    ) -> Self {
+        Self {
+            name,
+            lxcpath,
+            container,
+            edits: Vec::new(),
+            verb,
+            deadline,
+            prepared: None,
+            dropped: None,
+        }
+    }
+
     pub(crate) fn error(&self, kind: ErrorKind, detail: impl Into<String>) -> Error {
         Error::new(kind, self.name, detail).on(self.container.as_str(), self.lxcpath.as_path())
     }
@@ -64,7 +85,7 @@ impl Call<'_> {
                 helper
             }
         };
-        helper.limited(begun, self.deadline, &self.verb);
+        helper.limited(begun, self.deadline, &self.verb, self.dropped);
         Ok(helper)
     }
 

@@ -1,11 +1,12 @@
 //! A container: its state, how to start it, and how to end it.
 
 use std::ffi::OsString;
+use std::io::PipeReader;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicI32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bounded_read::Limit;
@@ -65,6 +66,8 @@ pub struct Container {
     /// Identifies the version of the file that was read.
     pub(crate) stamp: Stamp,
     prepared: Mutex<Option<PreparedCall>>,
+    /// Is closed when the future of the async call that has opened this handle is dropped.
+    pub(crate) dropped: Option<Arc<PipeReader>>,
 }
 
 impl Container {
@@ -136,6 +139,7 @@ impl Container {
             text,
             stamp,
             prepared: Mutex::default(),
+            dropped: None,
         })
     }
 
@@ -605,6 +609,7 @@ impl Container {
             verb,
             deadline,
             prepared: Some(&self.prepared),
+            dropped: self.dropped.as_ref(),
         }
     }
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bounded_read::Limit;
+use btrfs_ops::{Access, Subvolume};
 
 use crate::call::Call;
 use crate::config;
@@ -23,6 +24,7 @@ use crate::rootfs;
 use crate::runner::Next;
 use crate::shift::shift;
 use crate::state::Outcome;
+use crate::storage::{self, file_system};
 use crate::sys::Object;
 use crate::tree;
 use crate::wire::{Edit, Event, Filled, Owner, Reply, Verb};
@@ -42,9 +44,10 @@ const KEEP: &str = "lxc.cap.keep";
 /// It can be moved to another thread.
 #[must_use = "a specification creates nothing until it is given to `Container::create`"]
 pub struct CreateSpec<'a> {
-    name: ContainerName,
+    pub(crate) name: ContainerName,
     system_defaults: bool,
     config: Vec<(String, OsString)>,
+    subvolume: Option<PathBuf>,
     tree: Option<PathBuf>,
     populate: Option<Populate<'a>>,
 }
@@ -57,6 +60,7 @@ impl<'a> CreateSpec<'a> {
             name,
             system_defaults: true,
             config: Vec::new(),
+            subvolume: None,
             tree: None,
             populate: None,
         }
@@ -85,6 +89,13 @@ impl<'a> CreateSpec<'a> {
         self
     }
 
+    /// Makes the root file system a writable snapshot of a subvolume, with the subvolumes in it. No file is copied, and
+    /// the original stays as it is. It must be on the lxcpath's file system. This needs root.
+    pub fn subvolume(mut self, source: impl Into<PathBuf>) -> Self {
+        self.subvolume = Some(source.into());
+        self
+    }
+
     /// Copies a directory tree into the root file system, with all kinds of
     /// files and their owner, mode, times, holes, extended attributes, inode flags and hard links. Subvolumes in it
     /// become directories, and mount points stay empty. Data is shared with the original if both are on the same Btrfs.
@@ -110,6 +121,7 @@ impl fmt::Debug for CreateSpec<'_> {
             .field("name", &self.name)
             .field("system_defaults", &self.system_defaults)
             .field("config", &self.config)
+            .field("subvolume", &self.subvolume)
             .field("tree", &self.tree)
             .field("populate", &self.populate.is_some())
             .finish()
@@ -179,6 +191,7 @@ impl Container {
             name,
             system_defaults,
             mut config,
+            subvolume,
             tree,
             populate,
         } = spec;
@@ -189,15 +202,7 @@ impl Container {
             let missing = Vec::from_iter(items.filter(|item| !config.contains(item)));
             config.splice(..0, missing);
         }
-        let mut call = Call {
-            name: "create",
-            lxcpath,
-            container: &name,
-            edits: Vec::new(),
-            verb: Verb::Create,
-            deadline,
-            prepared: None,
-        };
+        let mut call = Call::new("create", lxcpath, &name, Verb::Create, deadline);
         if !lxcpath.is_btrfs()? {
             let detail = "the lxcpath is not on a Btrfs file system, so there can be no subvolume";
             return Err(call.error(ErrorKind::NotBtrfs, detail));
@@ -251,6 +256,16 @@ impl Container {
             let detail = format!("{} is not a directory to copy", source.display());
             return Err(call.error(ErrorKind::InvalidInput, detail));
         }
+        if let Some(source) = &subvolume
+            && !(rootfs::is_subvolume(source)
+                && file_system(source) == file_system(lxcpath.as_path()))
+        {
+            let detail = format!(
+                "{} is no subvolume of the lxcpath's file system; use `tree` to copy it",
+                source.display()
+            );
+            return Err(call.error(ErrorKind::InvalidInput, detail));
+        }
         if ordinary && map.is_empty() {
             let detail =
                 "an unprivileged user needs lxc.idmap, with ids from /etc/subuid and /etc/subgid";
@@ -258,6 +273,12 @@ impl Container {
         }
         let fill = |rootfs: &Path| -> std::result::Result<Vec<Owner>, BoxError> {
             let mut owners = Vec::new();
+            if let Some(source) = &subvolume {
+                // It replaces the empty one that liblxc has made.
+                storage::remove(rootfs)?;
+                let (parent, name) = storage::split(rootfs)?;
+                Subvolume::open(source)?.snapshot_nested(&parent, name, Access::ReadWrite)?;
+            }
             if let Some(source) = &tree {
                 owners = tree::copy(source, rootfs)?;
             }

@@ -33,6 +33,7 @@ impl Nothing for State {}
 impl Nothing for Vec<Vec<u8>> {}
 
 /// How a helper ended.
+#[derive(Clone)]
 pub(crate) enum Ended {
     Reply(Reply, Vec<LogLine>),
     TimedOut(Vec<LogLine>),
@@ -122,6 +123,8 @@ pub(crate) fn unknown<T>(
         deadline: call.deadline,
         last_state,
         log,
+        stdout: Vec::new(),
+        stderr: Vec::new(),
         path: call.lxcpath.as_path().to_owned(),
         changes: call.verb.changes(),
     })
@@ -227,15 +230,7 @@ pub(crate) fn why_not_loaded(
     container: &ContainerName,
 ) -> Error {
     let deadline = Duration::from_secs(10);
-    let call = Call {
-        name,
-        lxcpath,
-        container,
-        edits: Vec::new(),
-        verb: Verb::Check,
-        deadline,
-        prepared: None,
-    };
+    let call = Call::new(name, lxcpath, container, Verb::Check, deadline);
     match run(&call).and_then(|ended| outcome::<()>(&call, ended)) {
         Err(error) => error,
         Ok(_) => call.error(

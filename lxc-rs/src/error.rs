@@ -207,6 +207,14 @@ impl Error {
         self.0.detail.push_str(detail);
     }
 
+    /// An error of your own, for tests of the code that handles these.
+    #[must_use]
+    pub fn custom(kind: ErrorKind, operation: &'static str, target: &str, message: &str) -> Self {
+        let mut error = Self::new(kind, operation, message);
+        target.clone_into(&mut error.0.target);
+        error
+    }
+
     /// The kind of failure, for callers to branch on.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {

@@ -47,7 +47,7 @@ impl Container {
         let slave = relay.as_ref().map(|relay| relay.slave.as_fd());
         let (pipes, stdio) = Pipes::start(own, slave).map_err(failed)?;
         let command = command.clone().new_session();
-        let mut child = self.attach_spawn(&command, stdio, ATTACH_TIMEOUT)?;
+        let child = self.attach_spawn(&command, stdio, ATTACH_TIMEOUT)?;
         let failed = |e| failed(e).after_change();
         let status = loop {
             let patience = match &mut relay {

@@ -65,6 +65,8 @@ impl Job {
             deadline: self.deadline,
             last_state: None,
             log: Vec::new(),
+            stdout: Vec::new(),
+            stderr: Vec::new(),
             path: self.lxcpath.as_path().to_owned(),
             changes: false,
         };
@@ -162,6 +164,7 @@ impl Job {
             verb,
             deadline: self.left().saturating_sub(GRACE),
             prepared: None,
+            dropped: None,
         };
         let mut helper = call.begin(held)?;
         match helper.next(&[]) {

@@ -21,7 +21,7 @@ use crate::rootfs::Rootfs;
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Snapshot {
-    /// Its name: `snap0` and so on. Numbers of deleted snapshots are used
+    /// Its name: the chosen one, or `snap0` and so on. Numbers of deleted snapshots are used
     /// again.
     pub name: String,
     /// Its directory, with the same layout as a container's.

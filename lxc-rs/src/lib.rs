@@ -27,7 +27,8 @@
 //! | read the state | [`Container::state`], [`State`], [`Container::init_pidfd`], [`Container::addresses`], [`Container::stats`] |
 //! | follow changes | [`StateEvents`], [`StateEvent`], [`Container::wait`], [`Container::wait_gone`] |
 //! | start and stop | [`Container::start`], [`StartOptions`], [`Container::start_foreground`], [`Container::shutdown`], [`Container::stop`], [`Container::freeze`], [`PreparedCall`] |
-//! | run a command inside | [`AttachCommand`], [`Container::attach_run`], [`Container::attach_spawn`], [`Container::console`] |
+//! | run a command inside | [`AttachCommand`], [`Container::attach_run`], [`Container::attach_piped`], [`AttachChild`], [`Container::console`] |
+//! | make it so, and learn whether that changed anything | [`Container::ensure_created`], [`Container::ensure_running`], [`Container::ensure_snapshot`], [`Container::ensure_stopped`], [`Container::ensure_destroyed`] |
 //! | change a running container | [`Container::set_cgroup_item`], [`Container::mount`], [`Container::add_device`], [`Container::attach_interface`] |
 //! | create, copy and delete | [`CreateSpec`], [`Template`], [`Container::clone_to`], [`Container::rename`], [`Container::destroy`], [`partial`] |
 //! | snapshots and checkpoints | [`Container::snapshot`], [`Container::restore_snapshot`], [`Container::checkpoint`] |
@@ -41,7 +42,7 @@
 //! |---|---|
 //! | `dlopen` | loads `liblxc.so.1` at run time instead of linking it, so the build does not need `lxc-dev` |
 //! | `serde` | `Serialize` and `Deserialize` for names, states, events, statistics, snapshots, findings and log lines |
-//! | `tokio` | `StateEvents::into_stream` and `StateStream` |
+//! | `tokio` | `AsyncContainer`, with changes, waits and commands as futures; `StateEvents::into_stream` |
 //! | `tracing` | a `debug` event for each change and a `trace` event for each query, with the fields `operation`, `object` and, after a failure, the [`ErrorKind`] as `error` |
 //!
 //! None is on by default.
@@ -85,13 +86,10 @@
 //! A call with a deadline also returns if the container's monitor or its file system hangs, at most three seconds late.
 //! Only looking up the container's own files is not limited: that blocks if I/O is suspended and they are not cached.
 //!
-//! # Calls block
+//! # Blocking and async
 //!
-//! Calls block their thread, queries too: liblxc waits for the container's
-//! monitor. An async program opens the container and makes the call on a thread
-//! that may block, for example inside tokio's `spawn_blocking`. Dropping that
-//! future does not end the call, so use the call's own deadline instead of a
-//! timeout around the future.
+//! The calls of [`Container`] block their thread, queries too: liblxc waits for the container's monitor. With the feature
+//! `tokio`, `AsyncContainer` has the same calls as futures, and says what dropping one does.
 //!
 //! # What this crate does not do
 //!
@@ -106,11 +104,14 @@
 compile_error!("lxc-rs supports only Linux");
 
 mod announce;
+#[cfg(feature = "tokio")]
+mod asynchronous;
 mod attach;
 mod autostart;
 mod call;
 mod checker;
 mod checkpoint;
+mod child;
 mod client;
 mod clone;
 mod config;
@@ -122,6 +123,7 @@ mod dependents;
 mod destroy;
 mod edits;
 mod ended;
+mod ensure;
 mod error;
 mod events;
 mod files;
@@ -170,9 +172,12 @@ mod tree;
 mod wire;
 mod worker;
 
-pub use attach::{AttachChild, AttachCommand, AttachOutput, Namespace};
+#[cfg(feature = "tokio")]
+pub use asynchronous::AsyncContainer;
+pub use attach::{AttachCommand, AttachOutput, Namespace};
 pub use autostart::{Autostart, ToStart, autostart};
 pub use checker::{ConfigChecker, Finding, Problem};
+pub use child::{AttachChild, Pipes};
 pub use clone::CloneOptions;
 pub use config_file::{ConfigFile, Item};
 pub use container::{Container, StartOptions};

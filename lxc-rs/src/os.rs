@@ -6,8 +6,11 @@
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::time::{Duration, Instant};
 
+use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use nix::unistd::Pid;
 
@@ -40,6 +43,22 @@ pub(crate) fn pidfd_send_signal(pidfd: BorrowedFd<'_>, signal: Signal) -> io::Re
         Ok(())
     } else {
         Err(io::Error::last_os_error())
+    }
+}
+
+/// Waits until `fd` is readable; false when the time is over.
+pub(crate) fn is_readable_within(fd: BorrowedFd<'_>, time: Duration) -> bool {
+    let begun = Instant::now();
+    loop {
+        // Rounded up, so that the time is over when poll returns.
+        let left = time.saturating_sub(begun.elapsed());
+        let timeout = PollTimeout::try_from(left.saturating_add(Duration::from_micros(999)))
+            .unwrap_or(PollTimeout::MAX);
+        match poll(&mut [PollFd::new(fd, PollFlags::POLLIN)], timeout) {
+            Ok(0) if begun.elapsed() < time => {}
+            Err(Errno::EINTR) => {}
+            ready => return ready == Ok(1),
+        }
     }
 }
 

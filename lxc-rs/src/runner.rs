@@ -2,12 +2,13 @@
 
 use std::ffi::CString;
 use std::fs::{self, File};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, PipeReader, Read, Seek, SeekFrom, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
@@ -19,7 +20,7 @@ use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::unistd::{Pid, mkdtemp};
 
 use crate::log::LogLine;
-use crate::os::{duplicate, pidfd_open, pidfd_send_signal, without_sigpipe};
+use crate::os::{duplicate, is_readable_within, pidfd_open, pidfd_send_signal, without_sigpipe};
 use crate::wire::{self, Event, Filled, Request, Verb};
 
 /// The compiled helper program.
@@ -54,6 +55,9 @@ pub(crate) struct Helper {
     /// For a query: how long it may take once the helper is ready.
     answers: Option<Duration>,
     undoes: bool,
+    /// For a call that can be given up at any time: is closed when nobody waits for it any more.
+    dropped: Option<Arc<PipeReader>>,
+    has_command: bool,
     ended: bool,
 }
 
@@ -107,6 +111,8 @@ impl Helper {
             dies: None,
             answers: None,
             undoes: false,
+            dropped: None,
+            has_command: false,
             ended: false,
         })
     }
@@ -118,7 +124,13 @@ impl Helper {
     }
 
     /// Sets how long its call may take, which has `begun`.
-    pub(crate) fn limited(&mut self, begun: Instant, deadline: Duration, verb: &Verb) {
+    pub(crate) fn limited(
+        &mut self,
+        begun: Instant,
+        deadline: Duration,
+        verb: &Verb,
+        dropped: Option<&Arc<PipeReader>>,
+    ) {
         let asks = matches!(verb, Verb::Wait { .. } | Verb::WaitGone);
         self.dies = begun.checked_add(match asks {
             true => deadline.max(BEGIN),
@@ -129,6 +141,9 @@ impl Helper {
             false => deadline.max(GRACE).saturating_add(GRACE),
         });
         self.undoes = *verb == Verb::Create;
+        self.has_command = matches!(verb, Verb::Attach { .. });
+        let may_give_up = asks || self.has_command || matches!(verb, Verb::Shutdown | Verb::Freeze);
+        self.dropped = dropped.filter(|_| may_give_up).cloned();
     }
 
     /// Has it load liblxc, before there is a call for it.
@@ -166,6 +181,7 @@ impl Helper {
                 PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN),
             ];
             fds.extend(others.iter().map(again));
+            fds.extend((self.dropped.iter()).map(|it| PollFd::new(it.as_fd(), PollFlags::POLLIN)));
             // One millisecond more, so that the time is over when poll returns.
             let timeout = PollTimeout::try_from(left.saturating_add(Duration::from_millis(1)))
                 .unwrap_or(PollTimeout::MAX);
@@ -179,8 +195,12 @@ impl Helper {
                     .is_some_and(|events| !events.is_empty())
             };
             let (spoke, ended) = (ready(0), ready(1));
-            let other = (2..fds.len()).any(ready);
+            let other = (2..2 + others.len()).any(ready);
+            let is_dropped = ready(2 + others.len());
             drop(fds);
+            if is_dropped {
+                self.give_up();
+            }
             if spoke {
                 self.read()?;
             }
@@ -199,6 +219,19 @@ impl Helper {
                 return Ok(Next::Ready);
             }
         }
+    }
+
+    /// Lets the deadline pass now.
+    fn give_up(&mut self) {
+        self.dropped = None;
+        let has_to_kill = self.has_command && self.signal(wire::KILL).is_ok();
+        self.dies = Some(Instant::now() + if has_to_kill { GRACE } else { Duration::ZERO });
+        self.answers = None;
+    }
+
+    /// Is readable once the helper has ended.
+    pub(crate) fn pidfd(&self) -> io::Result<OwnedFd> {
+        self.pidfd.try_clone()
     }
 
     /// Answers [`Event::Populate`].
@@ -290,17 +323,7 @@ impl Helper {
     }
 
     fn ends_within(&self, time: Duration) -> bool {
-        let until = Instant::now() + time;
-        loop {
-            let left = until.saturating_duration_since(Instant::now());
-            let timeout = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
-            let mut fds = [PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN)];
-            match poll(&mut fds, timeout) {
-                Ok(ready) => return ready > 0,
-                Err(Errno::EINTR) => {}
-                Err(_) => return false,
-            }
-        }
+        is_readable_within(self.pidfd.as_fd(), time)
     }
 
     /// Kills the helper and the processes in its process group; a monitor has

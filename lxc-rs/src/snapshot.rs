@@ -12,20 +12,38 @@ use crate::layout::{self, Snapshot};
 use crate::partial::marker::MARKER;
 use crate::path::ContainerName;
 use crate::rootfs::Rootfs;
-use crate::state::Outcome;
+use crate::state::{Outcome, State};
+use crate::wire::Verb;
+
+const THAW_DEADLINE: Duration = Duration::from_secs(60);
 
 /// How a snapshot is taken.
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct SnapshotOptions {
+    pub(crate) name: Option<String>,
     comment: Option<Vec<u8>>,
     allow_copy: bool,
+    allow_running: bool,
 }
 
 impl SnapshotOptions {
     /// Without a comment.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Its name, instead of the first free one of `snap0`, `snap1` and so on. The rules are those of a container's name.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.name = Some(name.into());
+        self
+    }
+
+    /// Allows a snapshot of a running container, which holds what a crash at one moment would leave. If that takes more
+    /// than one Btrfs snapshot, the container is frozen meanwhile; it stays so if this process is killed then.
+    pub fn allow_running(mut self) -> Self {
+        self.allow_running = true;
+        self
     }
 
     /// A comment that is stored with the snapshot.
@@ -43,7 +61,7 @@ impl SnapshotOptions {
 }
 
 impl Container {
-    /// Takes a snapshot of the stopped container: root file system,
+    /// Takes a snapshot of the container: root file system,
     /// configuration, comment.
     ///
     /// With `btrfs:` it is a writable Btrfs snapshot, which needs no space and
@@ -52,9 +70,8 @@ impl Container {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::AlreadyRunning`]: the container must be stopped
-    /// (otherwise freeze it and use [`Container::clone_to`] with
-    /// [`CloneOptions::allow_running`]). [`ErrorKind::WrongDriver`] if the root
+    /// [`ErrorKind::AlreadyRunning`] without [`SnapshotOptions::allow_running`];
+    /// [`ErrorKind::AlreadyDefined`] if the name is taken. [`ErrorKind::WrongDriver`] if the root
     /// file system is not `btrfs:` and the snapshot would be a copy.
     /// [`ErrorKind::Io`], [`ErrorKind::Refused`].
     ///
@@ -76,50 +93,74 @@ impl Container {
         deadline: Duration,
     ) -> Result<Outcome<Snapshot>> {
         let options = options.clone();
-        self.job(
-            "snapshot",
-            Needs::Stopped,
-            deadline,
-            move |job, container| {
-                let rootfs = container.copyable_rootfs(job, options.allow_copy)?;
-                let nested = rootfs.is_subvolume().then(|| rootfs.nested_subvolumes());
-                let nested = nested
-                    .transpose()
-                    .map_err(job.failed("its subvolumes cannot be listed"))?;
-                let place = layout::snapshots_dir(&container.dir());
-                std::fs::create_dir_all(&place)
-                    .map_err(job.failed("the directory for snapshots cannot be made"))?;
-                // The number of an interrupted snapshot is free.
-                let mut names = (0_u64..).map(|number| format!("snap{number}"));
-                let is_free = |dir: PathBuf| !exists(&dir) || exists(&dir.join(MARKER));
-                let name = names
-                    .find(|name| is_free(place.join(name)))
-                    .unwrap_or_default();
-                let taken = jiff::Zoned::now().strftime("%Y:%m:%d %H:%M:%S").to_string();
-                let mut files = vec![("ts", taken.into_bytes())];
-                files.extend(options.comment.map(|comment| ("comment", comment)));
-                let exact = CloneOptions::new()
-                    .keep_host_name()
-                    .keep_hardware_addresses();
-                let exact = if options.allow_copy {
-                    exact.maybe_snapshot()
-                } else {
-                    exact
-                };
-                let (place, purpose) = (
-                    container.lxcpath().sibling(&place)?,
-                    Purpose::Snapshot { files },
-                );
-                container.copy_as(job, &place, &ContainerName::new(&name)?, &exact, &purpose)?;
-                Ok(Snapshot {
-                    nested_subvolumes: nested.unwrap_or(0),
-                    ..container.find_snapshot(job.call, &name)?
-                })
-            },
-        )
+        let needs = match options.allow_running {
+            true => Needs::AnyState,
+            false => Needs::Stopped,
+        };
+        let chosen = options.name.as_ref().map(ContainerName::new).transpose()?;
+        self.job("snapshot", needs, deadline, move |job, container| {
+            let rootfs = container.copyable_rootfs(job, options.allow_copy)?;
+            let nested = rootfs.is_subvolume().then(|| rootfs.nested_subvolumes());
+            let nested = nested
+                .transpose()
+                .map_err(job.failed("its subvolumes cannot be listed"))?;
+            let place = layout::snapshots_dir(&container.dir());
+            std::fs::create_dir_all(&place)
+                .map_err(job.failed("the directory for snapshots cannot be made"))?;
+            // The number of an interrupted snapshot is free.
+            let mut names = (0_u64..).map(|number| format!("snap{number}"));
+            let is_free = |dir: PathBuf| !exists(&dir) || exists(&dir.join(MARKER));
+            let name = match chosen {
+                Some(name) => name,
+                None => ContainerName::new(
+                    names
+                        .find(|name| is_free(place.join(name)))
+                        .unwrap_or_default(),
+                )?,
+            };
+            let taken = jiff::Zoned::now().strftime("%Y:%m:%d %H:%M:%S").to_string();
+            let mut files = vec![("ts", taken.into_bytes())];
+            files.extend(options.comment.map(|comment| ("comment", comment)));
+            let exact = CloneOptions::new()
+                .keep_host_name()
+                .keep_hardware_addresses();
+            let mut exact = if options.allow_copy {
+                exact.maybe_snapshot()
+            } else {
+                exact
+            };
+            exact.allow_running = options.allow_running;
+            let (place, purpose) = (
+                container.lxcpath().sibling(&place)?,
+                Purpose::Snapshot { files },
+            );
+            let copy = || container.copy_as(job, &place, &name, &exact, &purpose);
+            let is_atomic = nested == Some(0);
+            match options.allow_running && !is_atomic && container.state()? == State::Running {
+                true => container.while_frozen(job, copy)?,
+                false => copy()?,
+            }
+            Ok(Snapshot {
+                nested_subvolumes: nested.unwrap_or(0),
+                ..container.find_snapshot(job.call, name.as_str())?
+            })
+        })
     }
 
-    /// The snapshots, sorted by number. Does not fork.
+    fn while_frozen(&self, job: &Job, work: impl FnOnce() -> Result<()>) -> Result<()> {
+        let frozen = job.in_helper(
+            (self.lxcpath(), self.name()),
+            Vec::new(),
+            Verb::Freeze,
+            None,
+        );
+        let result = frozen.and_then(|()| work());
+        // The thaw has its own time, because the caller's may be over. An unfinished freeze needs it too.
+        let thawed = self.unfreeze(THAW_DEADLINE).and_then(Outcome::done);
+        thawed.inspect_err(|_| job.set_changed(true)).and(result)
+    }
+
+    /// The snapshots: the named ones, and then the others by number. Does not fork.
     ///
     /// # Errors
     ///

@@ -120,6 +120,10 @@ pub struct Unknown {
     pub last_state: Option<State>,
     /// liblxc's log until then.
     pub log: Vec<LogLine>,
+    /// What the command of [`attach_run`](crate::Container::attach_run) had written to its standard output.
+    pub stdout: Vec<u8>,
+    /// The same for its standard error.
+    pub stderr: Vec<u8>,
     pub(crate) path: std::path::PathBuf,
     /// Whether a change was requested.
     pub(crate) changes: bool,
@@ -142,6 +146,14 @@ impl<T> Outcome<T> {
                     .with_effect(unknown.changes)
                     .with_log(unknown.log))
             }
+        }
+    }
+
+    #[cfg(feature = "tokio")]
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Outcome<U> {
+        match self {
+            Self::Done(value) => Outcome::Done(convert(value)),
+            Self::Unknown(unknown) => Outcome::Unknown(unknown),
         }
     }
 

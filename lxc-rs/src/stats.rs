@@ -16,8 +16,8 @@ use crate::error::{ErrorKind, Result};
 /// The resource usage of a running container since its start.
 ///
 /// A part is `None` if the container's cgroup lacks the controller. With cgroup v1, only
-/// [`network`](Self::network) is available.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// [`network`](Self::network) and [`processes`](Self::processes) are available. A test can fill in the default.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Stats {
@@ -25,6 +25,12 @@ pub struct Stats {
     pub memory: Option<MemoryStats>,
     /// CPU time.
     pub cpu: Option<CpuStats>,
+    /// The number of processes and threads (`pids.current`).
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub processes: Option<u64>,
+    /// The processes that were killed for lack of memory (`oom_kill` in `memory.events`).
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub oom_kills: Option<u64>,
     /// Block I/O in total, on any device that the kernel has charged to the container. I/O that
     /// passes through stacked devices, such as DRBD and its backing disk, counts once. Only a loop
     /// device counts again on the disk that holds its file.
@@ -38,7 +44,7 @@ pub struct Stats {
 }
 
 /// The memory of a container.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct MemoryStats {
@@ -53,7 +59,7 @@ pub struct MemoryStats {
 }
 
 /// The CPU time of a container (`cpu.stat`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct CpuStats {
@@ -66,7 +72,7 @@ pub struct CpuStats {
 }
 
 /// The traffic of a network interface, as the container sees it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct NetworkStats {
@@ -117,6 +123,8 @@ impl Container {
             swap_bytes: number(c"memory.swap.current"),
         });
         let cpu = file(c"cpu.stat").and_then(|text| parse_cpu(&text));
+        let processes = number(c"pids.current");
+        let oom_kills = file(c"memory.events").and_then(|text| keyed(&text, "oom_kill"));
         let io = file(c"io.stat").map(|text| block::read(&text, block::SYSFS.as_ref()));
         let (io, io_by_device) = io.unzip();
         // Last, so that a container that stopped meanwhile is not taken for one without controllers.
@@ -130,6 +138,8 @@ impl Container {
         Ok(Stats {
             memory,
             cpu,
+            processes,
+            oom_kills,
             io,
             io_by_device: io_by_device.unwrap_or_default(),
             network: parse_network(&String::from_utf8_lossy(&devices)),

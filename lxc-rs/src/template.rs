@@ -176,6 +176,7 @@ impl Container {
             },
             deadline,
             prepared: None,
+            dropped: None,
         };
         let has_nul = |argument: &Vec<u8>| argument.contains(&0);
         if template.argv.iter().chain(&template.template).any(has_nul) {

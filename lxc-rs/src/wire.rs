@@ -330,6 +330,8 @@ wire_struct! {
 pub(crate) const SOCKET: i32 = 3;
 /// The file liblxc logs to.
 pub(crate) const LOG: i32 = 4;
+/// The number of SIGKILL. The helper sends it to all processes of an attached command.
+pub(crate) const KILL: u8 = 9;
 /// Standard input, output and error of an attached command.
 pub(crate) const STDIO: [i32; 3] = [5, 6, 7];
 /// `argv[0]` of the helper; function, lxcpath and name follow, to be readable

@@ -25,7 +25,7 @@ macro_rules! assert_bounds {
 
 assert_bounds!(Send: CreateSpec<'static>);
 assert_bounds!(Sync:
-    AttachChild<'static>, Console, Container, Error, Foreground<'static>, Listed, LxcPath,
+    AsyncContainer, AttachChild, Console, Container, Error, Foreground<'static>, Listed, LxcPath,
     Outcome<State>, PreparedCall, StateEvents, StateStream, ToStart,
 );
 assert_bounds!(Clone:
@@ -143,6 +143,8 @@ fn states_and_events_round_trip() {
     round_trip::<Stats>(json!({
         "memory": {"used_bytes": 1, "limit_bytes": null, "kernel_bytes": 2, "swap_bytes": 3},
         "cpu": {"total": second, "user": second, "system": second},
+        "processes": 5,
+        "oom_kills": 6,
         "io": {"read_bytes": 1, "written_bytes": 2, "reads": 3, "writes": 4},
         "io_by_device": {"drbd0": {"read_bytes": 1, "written_bytes": 2, "reads": 3, "writes": 4}},
         "network": {"lo": {"rx_bytes": 1, "rx_packets": 2, "tx_bytes": 3, "tx_packets": 4}},

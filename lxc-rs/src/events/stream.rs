@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
-use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::{StateEvent, StateEvents};
@@ -46,12 +45,7 @@ impl StateEvents {
     ///
     /// Outside a tokio runtime with I/O enabled.
     pub fn into_stream(self) -> Result<StateStream> {
-        #[allow(
-            deprecated,
-            reason = "an `OwnedFd` keeps what the unsafe successor asks for, which is also too new"
-        )]
-        let register = |fd| AsyncFd::with_interest(fd, Interest::READABLE);
-        let fd = self.as_fd().try_clone_to_owned().and_then(register);
+        let fd = crate::asynchronous::register(&self);
         let fd = fd.map_err(|error| self.failed("cannot register with tokio", error))?;
         Ok(StateStream { events: self, fd })
     }

@@ -1,20 +1,23 @@
 //! Runs a command inside a container.
 
-use std::ffi::{c_char, c_int, c_void};
+use std::ffi::{CStr, c_char, c_int, c_void};
 use std::io::{IsTerminal, Read};
 use std::mem;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
+use crate::command_group::CommandGroup;
 use crate::container::Container;
 use crate::os;
 use crate::sys::{self, call};
-use crate::wire::{Attach, Event, Failure, Reply, STDIO};
+use crate::wire::{Attach, Event, Failure, KILL, Reply, STDIO};
 use crate::{c_string, internal, optional, pointer, pointers, say, strings};
 
 /// Written by the attached process just before `execvp`.
 const READY: u8 = b'!';
+/// Written instead if it cannot enter its directory.
+const NO_DIRECTORY: u8 = b'/';
 
 /// Handled here instead of by liblxc, which would relay the helper's own terminal.
 const TERMINAL: c_int = sys::LXC_ATTACH_TERMINAL as c_int;
@@ -23,6 +26,9 @@ struct Payload<'a> {
     // Invariant: pointers to C strings, followed by a null pointer.
     argv: Vec<*const c_char>,
     report: BorrowedFd<'a>,
+    /// The ends of the pipe by which the helper lets the command begin.
+    gate: (BorrowedFd<'a>, BorrowedFd<'a>),
+    cwd: &'a CStr,
     new_session: bool,
     /// The standard streams that liblxc must not see; see [`is_host_file`].
     withheld: [Option<BorrowedFd<'a>>; 3],
@@ -47,8 +53,19 @@ unsafe extern "C" fn execute(payload: *mut c_void) -> c_int {
             return 127;
         }
     }
-    if payload.new_session {
-        os::new_session();
+    match payload.new_session {
+        true => os::new_session(),
+        false => os::new_process_group(),
+    }
+    // SAFETY: this process executes the command or ends, and drops nothing.
+    if !unsafe { os::await_parent(payload.gate.0, payload.gate.1) } {
+        return 127;
+    }
+    // liblxc would go on in another directory.
+    if let Err(errno) = os::change_dir(payload.cwd) {
+        os::write_raw(payload.report, &[NO_DIRECTORY]);
+        os::write_raw(payload.report, &errno.to_le_bytes());
+        return 127;
     }
     os::write_raw(payload.report, &[READY]);
     // SAFETY: by the invariant on `argv`.
@@ -76,12 +93,15 @@ pub(crate) fn run(
     // numbers, and only this function, which runs once, takes them.
     let stdio = STDIO.map(|number| unsafe { os::inherited(number) });
     let (_, placeholder) = os::pipe().map_err(internal)?;
+    let gate = os::pipe().map_err(internal)?;
     let mut payload = Payload {
         argv: pointers(&argv)
             .into_iter()
             .map(<*mut c_char>::cast_const)
             .collect(),
         report: reporter.as_fd(),
+        gate: (gate.0.as_fd(), gate.1.as_fd()),
+        cwd: &cwd,
         new_session: attach.flags_on & TERMINAL != 0,
         withheld: stdio
             .each_ref()
@@ -95,7 +115,7 @@ pub(crate) fn run(
     options.personality = attach
         .personality
         .unwrap_or(sys::LXC_ATTACH_DETECT_PERSONALITY.into());
-    options.initial_cwd = cwd.as_ptr().cast_mut();
+    options.initial_cwd = c"/".as_ptr().cast_mut();
     options.uid = attach.uid.unwrap_or(u32::MAX);
     options.gid = attach.gid.unwrap_or(u32::MAX);
     options.env_policy = if attach.keep_env {
@@ -129,32 +149,54 @@ pub(crate) fn run(
         return Err(Failure::Call { code: attached });
     }
 
-    // If the other end is closed, the next read of the socket shows it.
-    let _ = say(socket, &Event::Attached { pid });
-    let in_time = attend(pid, socket, ends);
+    let mut group = CommandGroup::around(pid);
+    // The library speaks this early only if nobody waits for the command any more.
+    let [is_given_up] = os::ready([Some(socket.as_fd())], Duration::ZERO);
+    let mut said = Vec::new();
+    let mut in_time = !is_given_up && {
+        os::write_raw(gate.1.as_fd(), &[READY]);
+        let left = ends.saturating_duration_since(Instant::now());
+        os::ready([Some(report.as_fd()), Some(socket.as_fd())], left)[0]
+    };
+    if in_time && (&report).take(1).read_to_end(&mut said).is_ok() && said == [READY] {
+        // If the other end is closed, the next read of the socket shows it.
+        let _ = say(socket, &Event::Attached { pid });
+        in_time = attend(&mut group, socket, ends);
+    }
     if !in_time {
-        os::kill_child(pid);
+        group.kill();
     }
     let status = os::reap(pid).map_err(internal)?;
+    drop(group);
     if !in_time {
         return Ok(Reply::TimedOut {
             state: container.state().to_vec(),
         });
     }
-    let mut said = Vec::new();
     // A short read contains less, which the match below handles.
     let _ = report.read_to_end(&mut said);
+    let number = |errno: &[u8]| errno.try_into().map_or(0, i32::from_le_bytes);
     match said.split_first() {
         None => Err(Failure::Call { code: status }),
+        Some((&NO_DIRECTORY, errno)) => Err(Failure::File {
+            what: [
+                b"the working directory ",
+                &attach.cwd[..],
+                b" cannot be entered",
+            ]
+            .concat(),
+            errno: number(errno),
+        }),
         Some((_, [])) => Ok(Reply::Exited { status }),
         Some((_, errno)) => Ok(Reply::ExecFailed {
-            errno: errno.try_into().map_or(0, i32::from_le_bytes),
+            errno: number(errno),
         }),
     }
 }
 
 /// Forwards signals until the command has ended; false when the time is over.
-fn attend(pid: i32, socket: &mut UnixStream, ends: Instant) -> bool {
+fn attend(group: &mut CommandGroup, socket: &mut UnixStream, ends: Instant) -> bool {
+    let pid = group.pid;
     let Some(pidfd) = os::pidfd(pid) else {
         return true;
     };
@@ -173,6 +215,7 @@ fn attend(pid: i32, socket: &mut UnixStream, ends: Instant) -> bool {
         if spoke {
             let mut signal = [0];
             match socket.read(&mut signal) {
+                Ok(1) if signal == [KILL] => group.kill(),
                 Ok(1) => os::signal_child(pid, signal[0].into()),
                 // The other end was closed: the command continues alone.
                 _ => listening = false,

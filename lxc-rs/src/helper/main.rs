@@ -17,6 +17,7 @@
 
 mod announce;
 mod attach;
+mod command_group;
 mod container;
 mod defaults;
 mod delivery;

@@ -21,6 +21,10 @@ unsafe extern "C" {
     fn write(fd: c_int, data: *const c_void, length: usize) -> isize;
     fn signal(number: c_int, handler: extern "C" fn(c_int)) -> usize;
     fn setsid() -> c_int;
+    fn setpgid(pid: c_int, group: c_int) -> c_int;
+    fn chdir(path: *const c_char) -> c_int;
+    fn read(fd: c_int, data: *mut c_void, length: usize) -> isize;
+    fn close(fd: c_int) -> c_int;
     fn dup2(from: c_int, to: c_int) -> c_int;
     fn ioctl(fd: c_int, request: c_ulong, ...) -> c_int;
 }
@@ -52,6 +56,35 @@ pub(crate) fn new_session() {
     unsafe {
         setsid();
         ioctl(0, TIOCSCTTY, 0);
+    }
+}
+
+/// Makes this process the leader of a new process group.
+pub(crate) fn new_process_group() {
+    // SAFETY: takes two numbers.
+    unsafe { setpgid(0, 0) };
+}
+
+/// Changes the working directory without allocating, or returns errno.
+pub(crate) fn change_dir(path: &CStr) -> Result<(), i32> {
+    // SAFETY: reads a NUL-terminated string that lives for the call.
+    match unsafe { chdir(path.as_ptr()) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error().raw_os_error().unwrap_or(0)),
+    }
+}
+
+/// Waits for a byte from the parent; false if that has ended.
+///
+/// # Safety
+///
+/// This is a forked child that never uses or closes its copy of `writer` again.
+pub(crate) unsafe fn await_parent(reader: BorrowedFd<'_>, writer: BorrowedFd<'_>) -> bool {
+    let mut byte = 0_u8;
+    // SAFETY: by the caller's promise; `read` writes at most the one byte.
+    unsafe {
+        close(writer.as_raw_fd());
+        read(reader.as_raw_fd(), (&raw mut byte).cast(), 1) == 1
     }
 }
 
@@ -205,7 +238,7 @@ pub(crate) fn signal_child(pid: i32, signal: i32) {
     unsafe { kill(pid, signal) };
 }
 
-/// Kills our child `pid`.
+/// Kills our child `pid`, or with a negative number its process group.
 pub(crate) fn kill_child(pid: i32) {
     signal_child(pid, SIGKILL);
 }

@@ -108,14 +108,21 @@ pub(crate) fn parent(pid: i32) -> Option<i32> {
 
 /// The cgroups that liblxc made for the container's processes.
 pub(crate) fn payload_cgroups(init: i32) -> Vec<PathBuf> {
+    cgroups_of(init, |_, path| {
+        (path.split(|byte| *byte == b'/')).any(|part| part.starts_with(b"lxc.payload"))
+    })
+}
+
+/// The directories of those cgroups of a process whose controllers and path are `wanted`.
+pub(crate) fn cgroups_of(pid: i32, wanted: impl Fn(&[u8], &[u8]) -> bool) -> Vec<PathBuf> {
     let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
     let mounts: Vec<Mount<'_>> = mounts
         .split(|byte| *byte == b'\n')
         .filter_map(Mount::parse)
         .collect();
-    let of_init = fs::read(format!("/proc/{init}/cgroup")).unwrap_or_default();
+    let lines = fs::read(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     let mut found = Vec::new();
-    for line in of_init.split(|byte| *byte == b'\n') {
+    for line in lines.split(|byte| *byte == b'\n') {
         // "hierarchy:controllers:path"; an empty list of controllers means the
         // unified hierarchy.
         let mut fields = line.splitn(3, |byte| *byte == b':');
@@ -124,11 +131,8 @@ pub(crate) fn payload_cgroups(init: i32) -> Vec<PathBuf> {
         else {
             continue;
         };
-        let ours = path
-            .split(|byte| *byte == b'/')
-            .any(|part| part.starts_with(b"lxc.payload"));
         if let Some(mount) = mounts.iter().find(|mount| mount.carries(controllers))
-            && ours
+            && wanted(controllers, path)
             && let Some(below) =
                 path.strip_prefix(mount.root.strip_suffix(b"/").unwrap_or(mount.root))
         {

@@ -64,7 +64,7 @@ fn inner_every_call_returns_by_its_deadline_while_the_monitor_hangs() {
     let mut foreground = m3.start_foreground(&options, LONG).unwrap();
     let null = || [(); 3].map(|()| File::open("/dev/null").unwrap().into());
     let sleep = AttachCommand::new("sleep").arg("1000");
-    let mut child = m1.attach_spawn(&sleep, null(), LONG).unwrap();
+    let child = m1.attach_spawn(&sleep, null(), LONG).unwrap();
     let mut events = StateEvents::open(&store).unwrap();
     let prepared = PreparedCall::start(store.as_path(), name("m1")).unwrap();
     let script = store.as_path().join("template");
@@ -106,6 +106,11 @@ fn inner_every_call_returns_by_its_deadline_while_the_monitor_hangs() {
         "Container::checkpoint" Uncertain done(m1.checkpoint("/tmp", false, SHORT));
         "Container::attach_run" Uncertain done(m1.attach_run(&sleep, SHORT));
         "Container::attach_spawn" Uncertain m1.attach_spawn(&sleep, null(), SHORT).map(drop);
+        "Container::attach_piped" Uncertain m1.attach_piped(&sleep, SHORT).map(drop);
+        "Container::ensure_running" Unchanged m1.ensure_running(&options, SHORT).map(drop);
+        "Container::ensure_stopped" Unchanged m1.ensure_stopped(SHORT).map(drop);
+        "Container::ensure_snapshot" Unchanged m1.ensure_snapshot(&SnapshotOptions::new().name("named"), SHORT).map(drop);
+        "Container::ensure_destroyed" Unchanged Container::ensure_destroyed(&store, m1.name(), SHORT).map(drop);
         "Container::set_cgroup_item" Uncertain done(m1.set_cgroup_item("pids.max", "9", SHORT));
         "Container::attach_interface" Uncertain done(m1.attach_interface("no0", None, SHORT));
         "Container::detach_interface" Uncertain done(m1.detach_interface("no0", None, SHORT));
@@ -125,6 +130,7 @@ fn inner_every_call_returns_by_its_deadline_while_the_monitor_hangs() {
         "Container::start" Uncertain done(m1.start(&options, SHORT));
         "Container::restore_checkpoint" Uncertain done(m1.restore_checkpoint("/tmp", Duration::ZERO));
         "Container::create" Normally done(Container::create(&store, spec(&name("m6")), LONG));
+        "Container::ensure_created" Normally Container::ensure_created(&store, spec(m1.name()), LONG).map(drop);
         "Container::restore_snapshot_as" Normally done(m1.restore_snapshot_as("snap0", name("m7"), &clone, LONG));
         "Container::destroy_snapshot" Normally done(m1.destroy_snapshot("snap0", LONG));
         "Container::destroy_all_snapshots" Normally done(m1.destroy_all_snapshots(LONG));

@@ -478,7 +478,7 @@ fn inner_attach_applies_namespace_user_environment_and_capability_options() {
     let (mut reader, writer) = std::io::pipe().unwrap();
     let null = || std::os::fd::OwnedFd::from(fs::File::open("/dev/null").unwrap());
     let script = "trap 'echo heard; exit 5' HUP; echo ready; sleep 100000 >/dev/null & wait";
-    let mut child = m2
+    let child = m2
         .attach_spawn(
             &AttachCommand::shell(script),
             [null(), writer.into(), null()],
@@ -496,7 +496,7 @@ fn inner_attach_applies_namespace_user_environment_and_capability_options() {
     let mut rest = String::new();
     reader.read_to_string(&mut rest).unwrap();
     assert_eq!(rest, "heard\n");
-    let mut child = m2
+    let child = m2
         .attach_spawn(
             &AttachCommand::new("/no/such"),
             [null(), null(), null()],
@@ -510,7 +510,7 @@ fn inner_attach_applies_namespace_user_environment_and_capability_options() {
     let before = file.metadata().unwrap();
     let streams = [null(), file.into(), null()];
     let echo = AttachCommand::shell("echo logged").uid(7);
-    let mut child = m2.attach_spawn(&echo, streams, LONG).unwrap();
+    let child = m2.attach_spawn(&echo, streams, LONG).unwrap();
     assert!(child.wait(LONG).unwrap().unwrap().success());
     assert_eq!(fs::read_to_string(log).unwrap(), "logged\n");
     let after = fs::metadata(log).unwrap();

@@ -4,6 +4,7 @@
 //! creates its own lxcpath on the node's disk and removes its containers.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
+mod asynchronous;
 mod common;
 mod controls;
 mod deadlines;

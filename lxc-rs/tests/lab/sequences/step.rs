@@ -61,6 +61,8 @@ pub(super) enum Cut {
     Frozen,
     /// Its process is killed after so many milliseconds.
     Killed(u64),
+    /// It is async, and is dropped after so many milliseconds. It is repeated at once.
+    Dropped(u64),
 }
 
 pub(super) const KEYS: [&str; 5] = [
@@ -93,6 +95,7 @@ pub(super) fn any_step() -> impl Strategy<Value = Step> {
     let cut = prop_oneof![
         20 => Just(Cut::Never),
         15 => (0..60_u64).prop_map(Cut::Killed),
+        10 => (0..30_u64).prop_map(Cut::Dropped),
         2 => Just(Cut::InHook),
         1 => Just(Cut::Frozen),
     ];

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lxc_rs::{
-    CloneOptions, Container, ErrorKind, LxcPath, RestoreOptions, Result, SnapshotOptions, partial,
+    AsyncContainer, CloneOptions, Container, ErrorKind, LxcPath, RestoreOptions, Result,
+    SnapshotOptions, partial,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::waitpid;
@@ -287,12 +288,17 @@ impl World {
             || matches!(call, Call::Restore(_) | Call::RestoreAs(..)) && model.snapshots.is_empty()
             || matches!(call, Call::Restore(_) | Call::Rename(..) | Call::Destroy(_))
                 && self.has_clones(&name);
-        let attempt = |deadline| make(&self.store, (&name, &model), &to, call, deadline);
+        let own = (self.store.clone(), name.clone(), model.clone(), to.clone());
+        let attempt = move |deadline| make(&own.0, (&own.1, &own.2), &own.3, call, deadline);
         if is_refused {
             let error = attempt(LONG).expect_err("it must be refused");
             return assert!(!error.may_have_taken_effect(), "{error}");
         }
-        let is_done = cut_off(cut, attempt);
+        let is_done = cut_off(
+            cut,
+            &AsyncContainer::new(&self.store, common::name(&name)),
+            attempt.clone(),
+        );
         if !is_done {
             match attempt(LONG) {
                 Ok(()) => {}
@@ -423,6 +429,9 @@ fn make(
     call: Call,
     deadline: Duration,
 ) -> Result<()> {
+    if let Call::Destroy(1 | 3) = call {
+        return Container::ensure_destroyed(store, &name.parse()?, deadline).map(drop);
+    }
     let container = Container::open(store, name)?;
     let snapshot = format!("snap{}", model.snapshots.len().saturating_sub(1));
     let options = match call {
@@ -453,7 +462,11 @@ fn make(
 }
 
 /// Makes the attempt that is cut off. True if it is known to have succeeded.
-fn cut_off(cut: Cut, attempt: impl Fn(Duration) -> Result<()>) -> bool {
+fn cut_off(
+    cut: Cut,
+    container: &AsyncContainer,
+    attempt: impl Fn(Duration) -> Result<()> + Clone + Send + 'static,
+) -> bool {
     let late = |result: Result<()>| {
         result
             .inspect_err(|error| assert_eq!(error.kind(), ErrorKind::Timeout, "{error}"))
@@ -461,6 +474,30 @@ fn cut_off(cut: Cut, attempt: impl Fn(Duration) -> Result<()>) -> bool {
     };
     match cut {
         Cut::Never => false,
+        Cut::Dropped(milliseconds) => {
+            let change = || {
+                let attempt = attempt.clone();
+                container.change(LONG, move |_, left| attempt(left))
+            };
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                // With I/O, tokio would keep a pair of descriptors for signals for ever.
+                .enable_time()
+                .build();
+            let result = runtime.unwrap().block_on(async {
+                match tokio::time::timeout(Duration::from_millis(milliseconds), change()).await {
+                    Ok(result) => result,
+                    Err(_) => change().await,
+                }
+            });
+            let is_repeated = |error: &lxc_rs::Error| {
+                matches!(
+                    error.kind(),
+                    ErrorKind::AlreadyDefined | ErrorKind::NotDefined
+                )
+            };
+            assert!(result.as_ref().err().is_none_or(is_repeated), "{result:?}");
+            true
+        }
         Cut::InHook => {
             fs::write(SLOW, "").unwrap();
             let result = attempt(Duration::from_millis(500));
