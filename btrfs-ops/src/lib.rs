@@ -26,7 +26,8 @@
 //! | snapshot several subvolumes | [`snapshot_group`], [`Freeze`], [`Subvolume::snapshot_nested`] |
 //! | send | [`Subvolume::send`], [`SendOptions`], [`incremental()`], [`Progress`] |
 //! | receive | [`receive()`], [`ReceiveOptions`], [`partial_receives`], [`stream`] |
-//! | prune snapshots | [`retention`] |
+//! | prune snapshots | the module `retention` |
+//! | make it so, and learn whether that changed anything | [`ensure_subvolume`], [`ensure_snapshot`], [`ensure_limit`], [`ensure_deleted`] |
 //! | monitor | [`HealthProbe`], [`space`], [`devices`], [`device_stats`], [`filesystem_info`] |
 //! | maintain | [`resize()`], [`scrub`], [`balance`], [`block_use`], [`sync`], [`label`], [`default_subvolume`] |
 //! | quotas | [`enable_quotas`], [`qgroups`], [`limit_qgroup`], [`assign_qgroup`], [`wait_quota_rescan`], [`Quotas`] |
@@ -56,6 +57,9 @@
 //!
 //! | feature | adds |
 //! |---|---|
+//! | `decompress` (default) | [`receive()`] decompresses the data that the kernel does not accept compressed |
+//! | `retention` (default) | the module `retention` |
+//! | `tokio` | `Subvolume::send_async` and `receive_async` |
 //! | `serde` | `Serialize` and `Deserialize` for state and errors |
 //! | `tracing` | a `debug` event for each change, and a `trace` event for each query |
 //!
@@ -70,7 +74,7 @@
 //! The kernel has no timeouts for these requests, so any call can wait for as
 //! long as the device suspends I/O, as DRBD does during fencing. Only
 //! [`wait_cleaned`], [`wait_quota_rescan`] and deletions with [`DeleteOptions::cleaned`] take a timeout, and keep it in that case too.
-//! In async code, use `spawn_blocking`.
+//! In async code, use `spawn_blocking`, except for `send_async` and `receive_async`.
 //!
 //! # What this crate does not do
 //!
@@ -82,12 +86,15 @@
 #[cfg(not(target_os = "linux"))]
 compile_error!("btrfs-ops works only on Linux");
 
+#[cfg(feature = "tokio")]
+mod asynchronous;
 mod blocks;
 mod call;
 mod content;
 mod deadline;
 mod delete;
 mod descriptor;
+mod ensure;
 mod error;
 mod filesystem;
 #[cfg(feature = "unstable-fuzz")]
@@ -106,6 +113,7 @@ mod progress;
 mod quota;
 mod receive;
 mod resize;
+#[cfg(feature = "retention")]
 pub mod retention;
 mod roots;
 mod search;
@@ -119,11 +127,14 @@ mod types;
 mod uapi;
 mod walk;
 
+#[cfg(feature = "tokio")]
+pub use asynchronous::receive_async;
 pub use blocks::{BlockUse, DeviceMap, Extent, FileRef, block_use, block_users, extents};
 pub use content::{Content, InodeItem};
 pub use delete::{
     DeleteOptions, Deleted, delete, delete_by_id, delete_many, delete_path, mounts_below,
 };
+pub use ensure::{ensure_deleted, ensure_limit, ensure_snapshot, ensure_subvolume};
 pub use error::{Error, ErrorKind, MountedAt, Result};
 pub use filesystem::{
     BlockGroupKind, Device, DeviceStats, FilesystemInfo, Profile, Space, SpaceGroup, device_stats,

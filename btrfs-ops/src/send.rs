@@ -38,7 +38,7 @@ pub struct SendOptions {
     version: Version,
     compressed: bool,
     without_content: bool,
-    progress: Progress,
+    pub(crate) progress: Progress,
 }
 
 impl SendOptions {
@@ -250,6 +250,17 @@ impl Subvolume {
         Ok(estimate)
     }
 
+    /// Lets the kernel write to the second of the [`interruptible_sockets`], and waits for it.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn send_to_socket(&self, socket: UnixStream, options: &SendOptions) -> Result<()> {
+        self.require_read_only()?;
+        // In a thread of its own, because of its signal mask.
+        thread::scope(|scope| {
+            let work = scope.spawn(|| run(self.as_fd(), socket, options));
+            work.join().unwrap_or_else(|_| Err(panicked(self.as_fd())))
+        })
+    }
+
     fn require_read_only(&self) -> Result<()> {
         if self.access()? == Access::ReadOnly {
             return Ok(());
@@ -270,7 +281,7 @@ impl Subvolume {
 /// If a process is stopped or frozen while its send waits for a full pipe, the kernel restarts the
 /// request afterwards. It then writes a second stream into the middle of the first, and reports
 /// success. A write to a socket with a timeout is never restarted, but fails with `EINTR`.
-fn interruptible_sockets() -> io::Result<(UnixStream, UnixStream)> {
+pub(crate) fn interruptible_sockets() -> io::Result<(UnixStream, UnixStream)> {
     let (read, write) = UnixStream::pair()?;
     write.set_write_timeout(Some(WRITE_TIMEOUT))?;
     uapi::enlarge_send_buffer(write.as_fd(), BUFFER_BYTES as libc::c_int);
@@ -300,6 +311,11 @@ fn copy_some(
         }
     }
     Ok(count)
+}
+
+pub(crate) fn cancelled(target: &str) -> Error {
+    let text = "stopped by the caller";
+    Error::message(ErrorKind::Cancelled, Request::Send.op(), target, text)
 }
 
 fn panicked(snapshot: BorrowedFd<'_>) -> Error {
@@ -449,8 +465,7 @@ impl SendStream {
             };
             if self.progress.is_cancelled() {
                 self.stop();
-                let text = "stopped by the caller";
-                return Err(Error::message(ErrorKind::Cancelled, op, &self.target, text));
+                return Err(cancelled(&self.target));
             }
             let mut fds = [PollFd::new(socket.as_fd(), PollFlags::POLLIN)];
             match poll(&mut fds, PollTimeout::from(100u8)) {

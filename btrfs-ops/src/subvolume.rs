@@ -472,7 +472,11 @@ pub fn subvolume_id(fd: impl AsFd) -> Result<SubvolId> {
 }
 
 /// Opens the subvolume that was just created in `parent`.
-fn open_new(request: Request, parent: BorrowedFd<'_>, name: &OsStr) -> Result<Subvolume> {
+pub(crate) fn open_new(
+    request: Request,
+    parent: BorrowedFd<'_>,
+    name: &OsStr,
+) -> Result<Subvolume> {
     let flags = DIRECTORY | OFlag::O_NOFOLLOW;
     let fd = openat(parent, name, flags, Mode::empty()).map_err(|errno| {
         let target = format!(

@@ -41,26 +41,33 @@ struct Inner {
     may_have_taken_effect: bool,
 }
 
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, Debug)]
 enum Cause {
     /// errno of a system call.
-    #[error(transparent)]
     Os(Arc<io::Error>),
     /// The errno with an explanation for this request, where its own text is not clear.
-    #[error("{meaning}: {error}")]
     Explained {
         meaning: Cow<'static, str>,
         error: Arc<io::Error>,
     },
     /// Decided by this crate, without a system call that failed.
-    #[error("{0}")]
     Message(String),
     /// A stream ended too early.
-    #[error("{0}")]
     EarlyEnd(String),
     /// The subvolume is mounted somewhere.
-    #[error("mounted at {}", places(.0))]
     Mounted(Vec<MountedAt>),
+}
+
+// Without a derive macro, which would be six of this crate's packages.
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Os(error) => error.fmt(f),
+            Self::Explained { meaning, error } => write!(f, "{meaning}: {error}"),
+            Self::Message(text) | Self::EarlyEnd(text) => f.write_str(text),
+            Self::Mounted(mounts) => write!(f, "mounted at {}", places(mounts)),
+        }
+    }
 }
 
 impl Cause {
@@ -90,6 +97,12 @@ pub struct MountedAt {
 }
 
 impl Error {
+    /// An error of your own, for tests of the code that handles these.
+    #[must_use]
+    pub fn custom(kind: ErrorKind, operation: &'static str, target: &str, message: &str) -> Self {
+        Self::message(kind, operation, target, message)
+    }
+
     /// What kind of failure it is.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
@@ -330,7 +343,10 @@ impl From<Error> for io::Error {
 
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        self.0.cause.source()
+        match &self.0.cause {
+            Cause::Os(error) => error.source(),
+            _ => None,
+        }
     }
 }
 

@@ -57,6 +57,21 @@ pub struct Qgroup {
     pub accounting: Accounting,
 }
 
+impl Qgroup {
+    /// An empty group without limits, which a test can fill in.
+    #[must_use]
+    pub fn new(id: QgroupId) -> Self {
+        Self {
+            id,
+            referenced: Bytes(0),
+            exclusive: Bytes(0),
+            max_referenced: None,
+            max_exclusive: None,
+            accounting: Accounting::Current,
+        }
+    }
+}
+
 /// Turns quotas on: usage is counted for every subvolume, after a rescan that
 /// begins now. With many snapshots, full quotas make deletion slow; `simple`
 /// quotas (Linux 6.7) only count what each subvolume has written.

@@ -25,12 +25,18 @@ use nix::sys::stat::{
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, fchownat, linkat, symlinkat, unlinkat};
 
+#[cfg(feature = "decompress")]
 use super::decompress::decompress;
 use crate::error::Result;
 use crate::stream::{Command, Time};
 use crate::subvolume::Subvolume;
 use crate::types::{Generation, Uuid};
 use crate::uapi::{self, Encoding};
+
+#[cfg(not(feature = "decompress"))]
+fn decompress(_: u32, _: &[u8], _: u64) -> Result<Vec<u8>, String> {
+    Err("the kernel does not accept this compressed data; build btrfs-ops with its feature `decompress`".into())
+}
 
 /// Why a command was not applied.
 #[derive(Debug)]

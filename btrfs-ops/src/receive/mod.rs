@@ -1,6 +1,7 @@
 //! Receives a stream: creates the subvolumes that it describes.
 
 mod apply;
+#[cfg(feature = "decompress")]
 pub(crate) mod decompress;
 pub(crate) mod partial;
 

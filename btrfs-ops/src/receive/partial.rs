@@ -15,7 +15,7 @@ use crate::subvolume::Subvolume;
 use crate::types::Uuid;
 use crate::uapi;
 
-pub(super) const OP: &str = "receive";
+pub(crate) const OP: &str = "receive";
 
 /// Prefix of the names of incomplete subvolumes; the UUID follows.
 const PARTIAL: &str = ".receiving-";

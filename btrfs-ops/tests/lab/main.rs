@@ -4,6 +4,7 @@
 //! The tests marked "runs inside a node" are run there by the first one.
 
 mod admin;
+mod asynchronous;
 mod calendar;
 mod common;
 mod deadlines;
