@@ -58,10 +58,18 @@ docs() {
     RUSTDOCFLAGS="-D warnings" cargo doc -q --workspace --no-deps --all-features
 }
 
+# is_light CRATE: without its default features, it needs at most 15 packages.
+is_light() {
+    local packages
+    packages=$(cargo tree -q -p "$1" --no-default-features -e normal,build --prefix none | cut -d' ' -f1,2 | sort -u) || return
+    [ "$(wc -l <<<"$packages")" -le 15 ] || { echo "$1 needs more than 15 packages:" && echo "$packages" && return 1; }
+}
+
 # The feature sets that the other parts do not build.
 features() {
     optimized cargo check -q -p drbd-nl -p drbd-conf -p drbd-md -p lxc-rs -p btrfs-ops -p node-ops \
         --no-default-features --lib &&
+        is_light btrfs-ops && is_light node-ops &&
         optimized cargo check -q -p drbd-conf --features drbd-nl --lib &&
         # The planner and the executor, without the code that opens files.
         optimized cargo check -q -p ha-core --lib &&

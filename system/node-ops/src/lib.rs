@@ -24,7 +24,7 @@
 //!
 //! Functions that change something return [`Outcome::Done`] if they did, and
 //! [`Outcome::AlreadyThere`] if the state was already as requested;
-//! [`Outcome::done`] is for callers to whom both are the same. They never use
+//! [`Outcome::changed`] gives the `bool` of the other crates' `ensure` calls. They never use
 //! force: a mount in use stays, and the error names its users.
 //!
 //! Everything here applies to the namespaces of the calling thread, unless the
@@ -36,6 +36,7 @@
 //! It makes no decisions: the caller decides which mount to unmount first,
 //! which process to stop, and how long to wait.
 
+#[cfg(feature = "links")]
 pub mod arp;
 mod data_user;
 mod error;
@@ -46,14 +47,17 @@ pub mod fuzz;
 mod holder;
 pub mod holders;
 pub mod host;
+#[cfg(feature = "links")]
 pub mod links;
 pub mod mask;
 pub mod modules;
 pub mod mounts;
 mod moved;
+#[cfg(feature = "links")]
 pub mod neighbour;
 pub mod netns;
 mod outcome;
+#[cfg(feature = "partitions")]
 pub mod partitions;
 pub mod paths;
 pub mod process;

@@ -15,6 +15,12 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    /// Whether something was changed.
+    #[must_use]
+    pub fn changed(self) -> bool {
+        self == Self::Done
+    }
+
     /// For callers to whom it does not matter whether anything was changed.
     ///
     /// # Errors

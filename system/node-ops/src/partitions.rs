@@ -353,23 +353,29 @@ pub fn erase(device: &Path, deadline: Duration) -> Result<()> {
 }
 
 fn open_exclusively(device: &Path, partitions: &[Partition]) -> Result<File> {
-    let opened = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .custom_flags(libc::O_EXCL)
-        .open(device);
-    opened.map_err(|e| {
-        let busy = e.raw_os_error() == Some(libc::EBUSY);
-        let error = Error::io(OP, device.display().to_string(), e);
-        if !busy {
-            return error;
+    /// Newer kernels release a disk a moment after its last user, such as DRBD, has gone.
+    const RELEASE: Duration = Duration::from_secs(2);
+    let begun = Instant::now();
+    loop {
+        let opened = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .custom_flags(libc::O_EXCL)
+            .open(device);
+        let failed = |cause| Error::io(OP, device.display().to_string(), cause);
+        let cause = match opened {
+            Err(cause) if cause.raw_os_error() == Some(libc::EBUSY) => cause,
+            opened => return opened.map_err(failed),
+        };
+        if begun.elapsed() >= RELEASE {
+            let devices = std::iter::once(device).chain(partitions.iter().map(|p| &*p.device));
+            let users: Vec<_> = devices
+                .flat_map(|used| holders::of_device(used).unwrap_or_default())
+                .collect();
+            return Err(failed(cause).with_kind(ErrorKind::Busy).with_holders(users));
         }
-        let devices = std::iter::once(device).chain(partitions.iter().map(|p| &*p.device));
-        let users: Vec<_> = devices
-            .flat_map(|used| holders::of_device(used).unwrap_or_default())
-            .collect();
-        error.with_kind(ErrorKind::Busy).with_holders(users)
-    })
+        thread::sleep(Duration::from_millis(10));
+    }
 }
 
 /// Makes the kernel read the table, and waits for udev, which reads it again when the disk is closed.
