@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use drbd_conf::{Config, Running, Step};
+use drbd_conf::{Config, Running};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -25,16 +25,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let running = state.resource(resource).map(Running::from);
     for step in view.adjust(running.as_ref(), drbd.family().dialect)? {
         println!("{step}");
-        if rest.contains(&"--run".to_owned()) {
-            match &step {
-                Step::Drbd(operation) => {
-                    let outcome = drbd.run(operation, limit)?;
-                    println!("  {outcome}");
-                    outcome.done()?;
-                }
-                other => return Err(format!("{other}: a matter for drbd-md").into()),
-            }
-        }
+    }
+    if rest.contains(&"--run".to_owned()) {
+        view.ensure_adjusted(&drbd, limit)?;
     }
     Ok(())
 }

@@ -2,8 +2,8 @@
 //!
 //! Unit: milliseconds in a lab node, for a resource with one volume and one
 //! peer that does not answer: reading drbd.conf, applying the activity log,
-//! resource, minor, disk, connection. Ours: `drbd-conf`, `drbd-md` and
-//! `Drbd::run`. Rival: `drbdadm up`, with `/bin/true` for the cost of starting
+//! resource, minor, disk, connection. Ours: `NodeView::ensure_up`.
+//! Rival: `drbdadm up`, with `/bin/true` for the cost of starting
 //! any program: drbdadm starts drbdsetup and drbdmeta for each step. Removing
 //! the resource again is not measured.
 //!
@@ -11,8 +11,8 @@
 //!
 //! `cargo bench -p benches --bench drbd_configure`
 
-use drbd_conf::{Config, Step};
-use drbd_nl::{ConnectionState, Dialect, DiskState, Drbd, Outcome, ResourceName};
+use drbd_conf::Config;
+use drbd_nl::{ConnectionState, Dialect, DiskState, Drbd, ResourceName};
 use std::error::Error;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -88,20 +88,7 @@ fn timed(run: impl FnOnce() -> Result<()>) -> Result<f64> {
 /// The same steps as `drbdadm up r0`.
 fn up(drbd: &Drbd) -> Result<()> {
     let view = Config::load(CONF)?.require("r0")?.for_node("node1")?;
-    for step in view.up(drbd.family().dialect)? {
-        match step {
-            Step::Drbd(operation) => {
-                let outcome = drbd.run(&operation, LIMIT)?;
-                if outcome != Outcome::Done {
-                    return Err(format!("{operation}: {outcome}").into());
-                }
-            }
-            Step::ApplyActivityLog { .. } => {
-                drbd_md::apply_activity_log(&drbd_md::Target::internal("/dev/ubda"))?;
-            }
-            other => return Err(format!("{other}: not expected").into()),
-        }
-    }
+    view.ensure_up(drbd, LIMIT)?;
     Ok(())
 }
 

@@ -160,8 +160,7 @@ impl NodeView {
     /// removed after the others were connected, as drbdadm does since drbd-utils 9.34, because
     /// there may be no quorum without them.
     ///
-    /// Print the steps for a dry run. To adjust, carry out the [`Step::Drbd`] ones in order with
-    /// [`Drbd::run`](drbd_nl::Drbd::run), and the others with `drbd-md`.
+    /// Print the steps for a dry run. [`NodeView::ensure_adjusted`] carries them out.
     ///
     /// # Errors
     /// As [`NodeView::up`].

@@ -876,6 +876,15 @@ impl ResourceFile {
         Ok(t)
     }
 
+    /// Returns the resource as one of its nodes sees it, without writing a file.
+    ///
+    /// # Errors
+    /// As [`ResourceFile::text`] and [`Resource::for_node`](crate::Resource::for_node).
+    pub fn for_node(&self, node: &str) -> Result<crate::NodeView> {
+        let config = Config::parse(&self.text()?, format!("{}.res", self.name))?;
+        config.require(&self.name)?.for_node(node)
+    }
+
     /// Writes the file atomically, readable only by its owner if it contains a secret.
     ///
     /// # Errors

@@ -183,6 +183,12 @@ pub enum ErrorKind {
     Ambiguous,
     /// This version of the library cannot do it.
     Unsupported,
+    /// Bringing the resource up would take something away from it as it runs.
+    Disruptive,
+    /// DRBD has refused a step, or has not answered in time. [`Error::step_error`] is a `drbd_nl::Error`.
+    Drbd,
+    /// A disk's metadata is missing or cannot be used. [`Error::step_error`] is a `drbd_md::Error`.
+    Metadata,
 }
 
 /// One line, so that an error returned from `main` is readable; `{:#?}` shows the fields.
@@ -252,9 +258,20 @@ impl Error {
         error
     }
 
-    /// Records whether the call had already replaced a file.
+    #[cfg(feature = "drbd-nl")]
+    pub(crate) fn caused_by(mut self, cause: io::Error) -> Error {
+        self.0.io = Some(cause);
+        self
+    }
+
+    /// Returns the error of the step that has failed, if it has this type. The message already includes it.
+    pub fn step_error<E: std::error::Error + 'static>(&self) -> Option<&E> {
+        self.0.io.as_ref()?.get_ref()?.downcast_ref()
+    }
+
+    /// Records that the call had already changed something, if `has_changed`.
     pub(crate) fn after_change_if(mut self, has_changed: bool) -> Error {
-        self.0.may_have_taken_effect = has_changed;
+        self.0.may_have_taken_effect |= has_changed;
         self
     }
 
@@ -268,8 +285,7 @@ impl Error {
         &self.0.target
     }
 
-    /// Returns whether a file may have been replaced. That is so only if `save` failed to flush its
-    /// directory.
+    /// Returns whether something may have changed: `save` has failed to flush its directory, or a step has failed.
     pub fn may_have_taken_effect(&self) -> bool {
         self.0.may_have_taken_effect
     }
@@ -296,7 +312,7 @@ impl From<Error> for io::Error {
         let is_unknown = |diagnostic: &Diagnostic| diagnostic.code == "unknown-resource";
         let kind = match error.kind() {
             _ if error.diagnostics().iter().any(is_unknown) => io::ErrorKind::NotFound,
-            ErrorKind::Io => error
+            ErrorKind::Io | ErrorKind::Drbd | ErrorKind::Metadata => error
                 .0
                 .io
                 .as_ref()
@@ -305,7 +321,7 @@ impl From<Error> for io::Error {
                 io::ErrorKind::InvalidData
             }
             ErrorKind::UnknownNode => io::ErrorKind::NotFound,
-            ErrorKind::Ambiguous => io::ErrorKind::InvalidInput,
+            ErrorKind::Ambiguous | ErrorKind::Disruptive => io::ErrorKind::InvalidInput,
             ErrorKind::Unsupported => io::ErrorKind::Unsupported,
         };
         Self::new(kind, error)

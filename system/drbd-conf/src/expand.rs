@@ -25,7 +25,7 @@ pub enum Step {
     Drbd(Operation),
     /// Apply the activity log of a disk, which must be done before the attach.
     ///
-    /// Does nothing for a disk that was detached cleanly. This crate does not carry it out; `drbd-md` does.
+    /// Does nothing for a disk that was detached cleanly.
     ApplyActivityLog {
         /// The resource it is for.
         resource: String,

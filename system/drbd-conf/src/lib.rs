@@ -14,7 +14,8 @@
 //!
 //! The grammar is that of drbd-utils for DRBD 8.4 and 9, old forms included. Every error and every
 //! warning carries file, line and column, shows the line, and has a stable code. With the feature
-//! `drbd-nl`, a resource becomes the list of operations that bring it up or take it down.
+//! `drbd-nl`, `NodeView::ensure_up`, `ensure_adjusted` and `ensure_down` do what `drbdadm` would, and `up`, `adjust` and
+//! `down` return their steps. The feature `tokio` adds their async forms.
 //!
 //! Note: a device's name depends on the node. The same volume may be `/dev/drbd1` here and
 //! `/dev/drbd2` on the peer. Take the name from the [`NodeView`] of the node where it is used.
@@ -26,6 +27,8 @@ mod adjust;
 mod build;
 mod dump;
 mod edit;
+#[cfg(feature = "drbd-nl")]
+mod ensure;
 mod error;
 #[cfg(feature = "drbd-nl")]
 mod expand;
@@ -48,6 +51,8 @@ use std::path::{Path, PathBuf};
 #[cfg(feature = "drbd-nl")]
 pub use adjust::{Running, RunningConnection, RunningVolume, adjust_all};
 pub use edit::{Document, ResourceFile};
+#[cfg(feature = "drbd-nl")]
+pub use ensure::execute;
 pub use error::{Diagnostic, Error, ErrorKind, Result, Severity};
 #[cfg(feature = "drbd-nl")]
 pub use expand::{LeftOut, Step};

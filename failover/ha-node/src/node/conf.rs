@@ -396,8 +396,7 @@ impl NodeConf {
                 },
             );
             let target = match meta_disk {
-                MetaDisk::Internal => Target::internal(&**disk),
-                MetaDisk::Flexible(path) => Target::flexible_external(path),
+                MetaDisk::Internal | MetaDisk::Flexible(_) => meta_disk.target(disk),
                 other => {
                     facts.problem = Some(ConfProblem::Unusable(format!(
                         "{}: meta-disk {other} of volume {number} of {resource} is not supported; use `internal` or a whole device",

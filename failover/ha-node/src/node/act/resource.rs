@@ -1,7 +1,7 @@
 //! DRBD's module, and the resource in it.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use drbd_nl::{ErrorKind, Operation as DrbdOperation};
 use node_ops::{holders, modules};
@@ -11,6 +11,7 @@ use crate::node::drbd::{failure, outcome};
 use crate::node::step::{Performed, error, failed, host};
 use crate::state::verify;
 use ha_core::done::{Done, Failure};
+use ha_core::error::chain;
 use ha_core::model::records::ledger::Ledger;
 use ha_core::runtime;
 
@@ -91,20 +92,24 @@ impl Operation<'_> {
         operations: &[DrbdOperation],
         deadline: Duration,
     ) -> Performed {
-        let begun = Instant::now();
-        let mut already = true;
-        for operation in operations {
-            let left = deadline.saturating_sub(begun.elapsed());
+        let request = |operation: &DrbdOperation, left| {
             let done = outcome(
                 self.run("request", operation, left)?,
                 &operation.to_string(),
             )?;
-            already &= done.already;
-        }
-        Ok(if already {
-            Done::already()
-        } else {
-            Done::now()
+            Ok(!done.already)
+        };
+        let apply_activity_log = |target: &drbd_md::Target| {
+            let applied = self.change("applied", || drbd_md::apply_activity_log(target))?;
+            Ok(applied.map_err(|e| failed(chain(&e)))?.changed())
+        };
+        let steps = Vec::from_iter(operations.iter().cloned().map(drbd_conf::Step::from));
+        drbd_conf::execute(&steps, deadline, request, apply_activity_log).map(|has_changed| {
+            if has_changed {
+                Done::now()
+            } else {
+                Done::already()
+            }
         })
     }
 
