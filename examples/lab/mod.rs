@@ -49,10 +49,10 @@ cd /
 umount /srv/store1
 drbdadm secondary r0";
 
-/// Boots the nodes `node1` and `node2`. Dropping the lab removes them.
-pub(crate) fn boot() -> Result<Lab, uml_lab::Error> {
+/// Boots the nodes `node1` and `node2`, each with a blank disk. Dropping the lab removes them.
+pub(crate) fn boot_blank() -> Result<Lab, uml_lab::Error> {
     eprintln!("booting two lab nodes; the first run downloads their kernel and packages");
-    let lab = Lab::builder()
+    Lab::builder()
         .name("example")
         .packages(["btrfs-progs", "busybox-static", "drbd-utils", "lxc"])
         .node("node1", |node| node.disk("256M"))
@@ -61,7 +61,12 @@ pub(crate) fn boot() -> Result<Lab, uml_lab::Error> {
             wire.port("node1", "10.0.254.1/30")
                 .port("node2", "10.0.254.2/30")
         })
-        .start()?;
+        .start()
+}
+
+/// The same with the store.
+pub(crate) fn boot() -> Result<Lab, uml_lab::Error> {
+    let lab = boot_blank()?;
     for node in ["node1", "node2"] {
         lab.node(node)
             .write_file("/etc/drbd.conf", DRBD_CONF, 0o600)?;

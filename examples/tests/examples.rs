@@ -116,6 +116,50 @@ fn event_exporter_prints_a_switchover() {
 }
 
 #[test]
+fn provisioner_is_cancelled_and_repeated_up_to_a_running_container_and_back() {
+    if !lab_works() {
+        return;
+    }
+    let text = run("provisioner");
+    let steps = Vec::from_iter(text.split("\nnode").skip(1));
+    let ends = |step: usize| steps[step].lines().last().unwrap();
+    assert!(steps[1].contains("cancelled after 1 ms"), "{text}");
+    assert_eq!(
+        [0, 2, 7, 8, 9].map(ends),
+        ["changed", "unchanged", "changed", "unchanged", "blank"],
+        "{text}"
+    );
+    for (step, shown) in [
+        (3, "role:Primary"),
+        (3, "peer-disk:UpToDate"),
+        (4, "RUNNING"),
+        (5, "20.00MiB"),
+    ] {
+        assert!(steps[step].contains(shown), "{shown}: {text}");
+    }
+}
+
+#[test]
+fn exporter_reports_a_standby_and_an_active_node() {
+    if !lab_works() {
+        return;
+    }
+    let text = run("exporter");
+    let (standby, active) = text.split_once("drbdadm primary").unwrap();
+    let samples = [
+        (standby, r#"drbd_primary{name="r0"} 0"#),
+        (standby, r#"collector_up{name="btrfs"} 0"#),
+        (active, r#"drbd_primary{name="r0"} 1"#),
+        (active, r#"lxc_processes{name="mysql"} 1"#),
+        (active, r#"lxc_oom_kills_total{name="mysql"} 0"#),
+        (active, r#"btrfs_alarms{name="/srv/store1/containers"} 0"#),
+    ];
+    for (part, sample) in samples {
+        assert!(part.lines().any(|line| line == sample), "{sample}: {text}");
+    }
+}
+
+#[test]
 fn the_readme_lists_every_example() {
     let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
     let readme = std::fs::read_to_string(dir.join("README.md")).unwrap();
