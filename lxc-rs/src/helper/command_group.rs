@@ -1,7 +1,8 @@
 //! Keeps the processes of an attached command together, so that all can be killed.
 
 use std::fs;
-use std::path::PathBuf;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::os;
@@ -19,6 +20,12 @@ pub(crate) struct CommandGroup {
     is_killed: bool,
 }
 
+/// Writes to a file of a cgroup, which must exist.
+fn set(file: &Path, value: &str) -> io::Result<()> {
+    let mut file = fs::File::options().write(true).open(file)?;
+    file.write_all(value.as_bytes())
+}
+
 impl CommandGroup {
     /// `pid` is a child of this process that has no children yet.
     pub(crate) fn around(pid: i32) -> Self {
@@ -27,7 +34,7 @@ impl CommandGroup {
         let cgroup = cgroup.filter(|dir| fs::create_dir(dir).is_ok());
         if let Some(dir) = &cgroup {
             // The process group remains.
-            let _ = fs::write(dir.join("cgroup.procs"), pid.to_string());
+            let _ = set(&dir.join("cgroup.procs"), &pid.to_string());
         }
         Self {
             pid,
@@ -39,7 +46,7 @@ impl CommandGroup {
     /// Must precede the reaping of the command, after which its number could be another's.
     pub(crate) fn kill(&mut self) {
         if let Some(dir) = &self.cgroup {
-            self.is_killed = fs::write(dir.join("cgroup.kill"), "1").is_ok();
+            self.is_killed = set(&dir.join("cgroup.kill"), "1").is_ok();
         }
         os::kill_child(-self.pid);
         os::kill_child(self.pid);
@@ -57,7 +64,7 @@ impl Drop for CommandGroup {
             let members = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
             for member in members.lines().filter(|_| !self.is_killed) {
                 // It may have ended.
-                let _ = fs::write(dir.with_file_name("cgroup.procs"), member);
+                let _ = set(&dir.with_file_name("cgroup.procs"), member);
             }
             std::thread::sleep(POLL);
         }
