@@ -63,6 +63,10 @@ pub mod paths;
 pub mod process;
 pub mod program;
 mod shown;
+#[cfg_attr(
+    not(all(feature = "links", feature = "partitions")),
+    allow(dead_code, reason = "only those features make some of the calls")
+)]
 mod sys;
 #[cfg(feature = "serde")]
 mod text;
