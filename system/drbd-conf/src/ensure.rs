@@ -86,7 +86,7 @@ impl NodeView {
     }
 
     /// Brings the resource up with these settings (`drbdadm up`), and returns whether anything has changed. It applies
-    /// the activity logs, and does not wait for the peers.
+    /// the activity logs with [`drbd_md::ensure_attachable`], and does not wait for the peers.
     ///
     /// It completes what is partly up, and takes nothing away from what runs.
     ///
@@ -178,8 +178,7 @@ impl NodeView {
         };
         let apply_activity_log = |target: &Target| match drbd.is_fake() {
             true => Ok(false),
-            false => drbd_md::apply_activity_log(target)
-                .map(|it| it.changed())
+            false => drbd_md::ensure_attachable(target)
                 .map_err(|error| self.refused_metadata(call, error)),
         };
         execute(steps, timeout, request, apply_activity_log)
@@ -205,12 +204,12 @@ impl NodeView {
         code: &'static str,
         cause: io::Error,
     ) -> Error {
-        let text = format!("{call} {}: {cause}", self.resource);
+        let text = format!("resource {}: {cause}", self.resource);
         Error::plain((call, &self.resource), kind, code, text, None).caused_by(cause)
     }
 }
 
-/// The same calls as futures. One that has started runs to its end even if it is dropped. The next change of the
+/// The same calls as futures, which run one after the other for each resource. One that has started runs to its end even if it is dropped. The next change of the
 /// resource waits for that, so it can follow at once; see [`AsyncDrbd`](drbd_nl::AsyncDrbd).
 #[cfg(feature = "tokio")]
 #[allow(

@@ -67,7 +67,7 @@ pub use change::{
 };
 pub use create::{CreateOptions, Created, InitialBitmap, Overwrite, create};
 pub use dump::{Dump, DumpError, dump, dump_to_string};
-pub use ensure::{ensure_created, ensure_wiped};
+pub use ensure::{ensure_attachable, ensure_created, ensure_wiped};
 pub use error::{Error, ErrorKind, Result};
 pub use features::{Bookmark, BookmarkFlags, Features};
 pub use placement::{Placement, Target};

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use btrfs_ops::Size;
-use drbd_md::Flags;
 use drbd_nl::Dialect;
 use node_ops::partitions;
 
@@ -150,27 +149,10 @@ impl Operation<'_> {
                 continue;
             }
             // DRBD does not attach metadata that cannot be read, and reports why.
-            let Ok(superblock) = drbd_md::read(target) else {
-                continue;
-            };
-            let flags = superblock.flags;
-            if superblock.format != drbd_md::Format::V09
-                || superblock.max_peers > 1
-                || !flags.contains(Flags::PRIMARY_IND)
-                || flags.contains(Flags::AL_DISABLED | Flags::AL_CLEAN)
-            {
-                continue;
+            if drbd_md::read(target).is_ok_and(|it| it.may_lack_logged_writes()) {
+                self.change("marked", || drbd_md::ensure_attachable(target))?
+                    .map_err(|e| failed(chain(&e)))?;
             }
-            // This is the state of a node that has crashed without a log. DRBD enables the log again by itself.
-            let without_log = drbd_md::Generations {
-                flags: Some((flags | Flags::AL_DISABLED) - Flags::AL_CLEAN),
-                ..drbd_md::Generations::default()
-            };
-            self.change("marked", || {
-                drbd_md::set_generations(target, Some(0), &without_log)?;
-                drbd_md::apply_activity_log(target)
-            })?
-            .map_err(|e| failed(chain(&e)))?;
         }
         Ok(())
     }
