@@ -59,6 +59,18 @@ impl PeerGeneration {
         let may_be_newer = self.had == UNKNOWN && self.alone_since.is_some();
         (self.had > arrival.generation && !may_be_newer)
             || (self.lost_at > arrival.generation && was_detached)
+            || arrival
+                .diverged_at
+                .is_some_and(|at| self.has_diverged_elsewhere(at))
+    }
+
+    /// Whether this node has parted from the peer at another generation than the peer from it. One of them was reverted
+    /// then, and neither bitmap has the writes in between.
+    fn has_diverged_elsewhere(self, at: u64) -> bool {
+        self.had > at
+            || self
+                .alone_since
+                .is_some_and(|since| since.saturating_add(1) < at)
     }
 
     /// Whether a replica that has arrived like this has transactions that this node lacks, because this
@@ -83,6 +95,8 @@ pub(crate) struct Arrival {
     pub(crate) is_older: bool,
     /// The replica is the victim of a split brain, so the survivor's generation may be lower.
     pub(crate) is_discarded: bool,
+    /// The generation from which the victim's bitmap has its writes.
+    pub(crate) diverged_at: Option<u64>,
 }
 
 /// Reads the generation from below DRBD. Returns `None` if `disk` has no Btrfs or cannot be read.
@@ -150,6 +164,26 @@ impl Generations {
             return Ok(());
         }
         write_mirrored(&self.state_dir.join(ARRIVAL_FILE), &arrival)
+    }
+
+    /// Records that this replica is the victim of a split brain.
+    pub(crate) fn record_discarded(&self) -> Result<()> {
+        let peers = self
+            .peers()
+            .unwrap_or_else(|_| [(0, PeerGeneration::unknown())].into());
+        let known = peers
+            .values()
+            .flat_map(|it| [it.alone_since, (it.had > 0).then_some(it.had)]);
+        let earliest = known.flatten().min();
+        self.update_arrival(|arrival| {
+            arrival.is_discarded = true;
+            arrival.diverged_at = arrival
+                .diverged_at
+                .or(earliest)
+                .or(Some(arrival.generation));
+        })?;
+        self.forget_peers();
+        Ok(())
     }
 
     /// Whether the record can be changed. One that cannot be forgotten would have the replica copied again and again.

@@ -244,10 +244,7 @@ impl Operation<'_> {
         self.node.record_arrival();
         let records = self.node.generations();
         self.records
-            .tidy(|| {
-                records.forget_peers();
-                records.update_arrival(|arrival| arrival.is_discarded = true)
-            })?
+            .tidy(|| records.record_discarded())?
             .map_err(|e| error(&e))?;
         self.progress.discards.store(true, Ordering::SeqCst);
         self.connect_begins();

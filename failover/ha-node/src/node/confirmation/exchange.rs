@@ -187,9 +187,6 @@ impl Exchange {
         };
         // After an attach, the generation is recorded already.
         let _ = records.record_arrival(generation, true);
-        if evidence.is_given_up() {
-            return true;
-        }
         let connections = evidence.resource.connections.iter();
         let mut sources = connections.filter(|it| is_connected(it) && !resync_is_over(it));
         sources.all(|source| {
@@ -201,6 +198,11 @@ impl Exchange {
             let Some(said) = said.or_else(|| login(evidence, source)) else {
                 return true;
             };
+            // The survivor forgets where it has diverged once the resync has ended.
+            if let Some(arrival) = evidence.arrival().filter(|it| it.is_discarded) {
+                let _ = records.update_arrival(|it| it.is_older |= said.of_peer.exceeds(arrival));
+                return true;
+            }
             let is_primary = role(source.peer_role) == Role::Primary;
             let lower = said
                 .arrival
