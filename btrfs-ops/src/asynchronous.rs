@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream as BlockingStream;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use bounded_workers::Workers;
+use bounded_workers::{Claim, Workers};
 use nix::sys::stat::fstat;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, copy_buf};
 use tokio::net::UnixStream;
@@ -24,9 +24,19 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// How often a send that has nothing to write asks whether its `Progress` is cancelled.
 const CANCEL_POLL: Duration = Duration::from_millis(100);
 
-static SENDS: LazyLock<Workers> = LazyLock::new(|| Workers::new(64));
-/// By the device and inode of the directory. They have workers of their own, because a send may wait for a receive.
-static RECEIVES: LazyLock<Workers<(u64, u64)>> = LazyLock::new(|| Workers::new(64));
+pub(crate) static SENDS: LazyLock<Workers> = LazyLock::new(|| Workers::new(64));
+/// They have workers of their own, because a send may wait for a receive.
+static RECEIVES: LazyLock<Workers<Directory>> = LazyLock::new(|| Workers::new(64));
+
+/// A device and an inode.
+#[derive(PartialEq)]
+struct Directory(u64, u64);
+
+impl Claim for Directory {
+    fn waits_for(&self, earlier: &Self, is_dropped: bool) -> bool {
+        is_dropped && self == earlier
+    }
+}
 
 fn register(socket: BlockingStream) -> io::Result<UnixStream> {
     socket.set_nonblocking(true)?;
@@ -46,6 +56,7 @@ impl Subvolume {
     /// Sends this snapshot to `sink`, and flushes that. At most 64 sends run at once; others wait.
     ///
     /// Dropping the future stops the send. The sink then has the beginning of a stream, which no receiver accepts.
+    /// A deletion of the snapshot can follow at once.
     ///
     /// # Errors
     ///
@@ -75,7 +86,7 @@ impl Subvolume {
         let (own, kernels) = interruptible_sockets().map_err(failed)?;
         let mut own = register(own).map_err(failed)?;
         let (snapshot, request) = (self.try_clone()?, options.clone());
-        let send = SENDS.run(None, Duration::MAX, move |_| {
+        let send = SENDS.run((), Duration::MAX, move |_| {
             snapshot.send_to_socket(kernels, &request)
         });
         // The socket is closed when the copy ends, which stops a send whose sink has failed.
@@ -106,7 +117,8 @@ impl Subvolume {
 ///
 /// Dropping the future ends the stream there. So the partial result is deleted, or kept for
 /// [`resume`](ReceiveOptions::resume); a subvolume whose whole stream had been read is completed. The next receive into
-/// the same directory waits for that, and so can follow at once.
+/// the same directory waits for that, and so can follow at once. If the first was completed, it fails with
+/// [`ErrorKind::AlreadyExists`], and [`incremental`](crate::incremental) finds the subvolume.
 ///
 /// # Errors
 ///
@@ -125,7 +137,7 @@ pub async fn receive_async(
     let identity = fstat(into).map_err(|errno| failed(errno.into()))?;
     let work = move |_| receive(dir, workers, &options);
     let mut received = std::pin::pin!(RECEIVES.run(
-        Some((identity.st_dev, identity.st_ino)),
+        Directory(identity.st_dev, identity.st_ino),
         Duration::MAX,
         work
     ));

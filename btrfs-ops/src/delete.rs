@@ -158,6 +158,21 @@ impl Deleted {
     }
 }
 
+/// The kernel refuses to delete what it is sending, and a dropped async send takes a moment to end.
+fn destroy_by_id(fs: BorrowedFd<'_>, id: u64) -> Result<(), Errno> {
+    #[cfg(feature = "tokio")]
+    for _ in 0..1000 {
+        if !crate::asynchronous::SENDS.has_dropped_calls() {
+            break;
+        }
+        match uapi::snap_destroy_by_id(fs, id) {
+            Err(Errno::EPERM) => std::thread::sleep(Duration::from_millis(5)),
+            result => return result,
+        }
+    }
+    uapi::snap_destroy_by_id(fs, id)
+}
+
 /// Deletes the subvolume `name` in the directory `parent`.
 ///
 /// The kernel deletes a mounted subvolume without a warning, so this first
@@ -274,7 +289,7 @@ fn delete_checked(
     // with this name in `parent`.
     let id = subvolume::containing(&child)?;
     guard(parent, id, Some(child.as_fd()), options, mounts, &shown)?;
-    let result = match uapi::snap_destroy_by_id(parent, id.get()) {
+    let result = match destroy_by_id(parent, id.get()) {
         // Before Linux 5.7, through an id-mapped mount, and with a path beyond PATH_MAX.
         Err(Errno::ENOTTY | Errno::EOPNOTSUPP | Errno::ENAMETOOLONG) => {
             uapi::snap_destroy(parent, bytes)
@@ -322,7 +337,7 @@ pub fn delete_by_id(fs: impl AsFd, id: SubvolId, options: &DeleteOptions) -> Res
     let deletion = move |fs: BorrowedFd<'_>, options: &DeleteOptions| {
         let shown = || id_in(id, fs);
         guard(fs, id, None, options, &mut Mounts::default(), &shown)?;
-        let answer = uapi::snap_destroy_by_id(fs, id.get());
+        let answer = destroy_by_id(fs, id.get());
         finish(fs, id, answer, options, shown)
     };
     options.bounded_on(fs, || id_in(id, fs), deletion)
@@ -363,7 +378,7 @@ impl Subvolume {
             let text = "it is the root of the mount it was opened through; delete it by id";
             return Err(Error::message(ErrorKind::Mounted, op, shown(), text));
         }
-        let result = uapi::snap_destroy_by_id(self.as_fd(), id.get());
+        let result = destroy_by_id(self.as_fd(), id.get());
         drop(self);
         finish(parent.as_fd(), id, result, options, shown)
     }

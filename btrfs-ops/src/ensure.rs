@@ -105,6 +105,8 @@ pub fn ensure_deleted(
 ///
 /// `CAP_SYS_ADMIN`.
 pub fn ensure_limit(subvolume: &Subvolume, limit: Option<Bytes>) -> Result<bool> {
+    // The kernel takes the largest number for no limit.
+    let limit = limit.filter(|it| it.0 != u64::MAX);
     let id = QgroupId::from(subvolume.id()?);
     let groups = qgroups(subvolume)?;
     let group = groups.iter().flatten().find(|group| group.id == id);

@@ -11,7 +11,7 @@ use crate::socket::Deadline;
 use crate::stream::Updates;
 use crate::tasks::{self, CHANGES, PATIENCE, QUERIES};
 use crate::watch::Watcher;
-use bounded_workers::Workers;
+use bounded_workers::{Claim, Workers};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -19,8 +19,33 @@ use std::time::Duration;
 #[derive(Debug)]
 struct Pools {
     queries: Workers,
-    /// By the target of the operation.
-    changes: Workers<String>,
+    changes: Workers<Change>,
+}
+
+/// What decides the order of changes.
+#[derive(Debug)]
+struct Change {
+    /// `None` if it names only a minor, which may belong to any resource.
+    resource: Option<ResourceName>,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    Request,
+    EndsHang,
+    /// The calls of [`AsyncDrbd::change`].
+    Steps,
+}
+
+impl Claim for Change {
+    fn waits_for(&self, earlier: &Self, is_dropped: bool) -> bool {
+        let resources = self.resource.as_ref().zip(earlier.resource.as_ref());
+        let are_steps = self.kind == Kind::Steps && earlier.kind == Kind::Steps;
+        resources.is_none_or(|(own, other)| own == other)
+            && self.kind != Kind::EndsHang
+            && (is_dropped || are_steps)
+    }
 }
 
 impl Pools {
@@ -37,7 +62,7 @@ impl Pools {
         op: &str,
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let answer = self.queries.run(None, Duration::MAX, |_| work()).await;
+        let answer = self.queries.run((), Duration::MAX, |_| work()).await;
         answer.unwrap_or_else(|| Err(not_started(op, ALL_RESOURCES)))
     }
 }
@@ -50,8 +75,9 @@ static KERNEL: LazyLock<Arc<Pools>> = LazyLock::new(Pools::new);
 /// # Dropping a future
 ///
 /// A query has no effect. A change that has sent nothing yet sends nothing. Otherwise the kernel carries it out, and
-/// the next change of the same object waits for that, on any handle. So a call can be repeated at once: it ends as if
-/// the first had run either completely or not at all. The operations that end a hang, such as
+/// the next change of the same resource waits for that, on any handle. An operation that names only a minor counts for
+/// every resource. So a call can be repeated at once: it ends as if the first had run either completely or not at all.
+/// The operations that end a hang, such as
 /// [`Operation::DetachFailingIo`], do not wait.
 ///
 /// The process runs at most 2 queries and 64 changes at once, including dropped ones. The time that a call waits for
@@ -106,12 +132,7 @@ impl AsyncDrbd {
     /// # Errors
     /// As [`Drbd::snapshot`].
     pub async fn snapshot(&self, timeout: Duration) -> Result<State> {
-        let read = within(
-            &self.pools.queries,
-            None,
-            timeout,
-            self.drbd.snapshot_task(),
-        );
+        let read = within(&self.pools.queries, (), timeout, self.drbd.snapshot_task());
         tasks::snapshot_result(Ok(read.await), timeout)
     }
 
@@ -130,13 +151,18 @@ impl AsyncDrbd {
     /// As [`Drbd::run`].
     pub async fn run(&self, operation: &Operation, timeout: Duration) -> Result<Outcome> {
         let promise = AbandonedIfDropped(Arc::default());
-        let object = (!ends_a_hang(operation)).then(|| operation.target());
+        let (resource, kind) = (resource_of(operation).cloned(), kind_of(operation));
         let own = (self.drbd.clone(), operation.clone(), Arc::clone(&promise.0));
         // The worker opens the socket, so that a call that waits for its turn has no descriptor.
         let task = move |deadline| Ok(own.0.change_task(&own.1, &own.2)?(deadline));
-        let answer = within(&self.pools.changes, object, timeout, task)
-            .await
-            .transpose();
+        let answer = within(
+            &self.pools.changes,
+            Change { resource, kind },
+            timeout,
+            task,
+        )
+        .await
+        .transpose();
         tasks::change_result(answer, operation, &promise.0, timeout).map(|report| report.outcome)
     }
 
@@ -177,6 +203,7 @@ impl AsyncDrbd {
 
     /// Runs blocking calls as one change of `resource`, such as [`Drbd::discard_local_data`] or the steps of `drbd-conf`.
     /// `work` gets what is left of `timeout`. Once it has started, it runs to its end even if the future is dropped.
+    /// Those of one resource run one after the other.
     ///
     /// # Errors
     /// [`ErrorKind::Timeout`] if it has not started within `timeout`.
@@ -186,8 +213,12 @@ impl AsyncDrbd {
         timeout: Duration,
         work: impl FnOnce(&Drbd, Duration) -> T + Send + 'static,
     ) -> Result<T> {
-        let (drbd, object) = (self.drbd.clone(), Some(resource.to_string()));
-        let change = (self.pools.changes).run(object, timeout, move |left| work(&drbd, left));
+        let drbd = self.drbd.clone();
+        let claim = Change {
+            resource: Some(resource.clone()),
+            kind: Kind::Steps,
+        };
+        let change = (self.pools.changes).run(claim, timeout, move |left| work(&drbd, left));
         (change.await).ok_or_else(|| not_started("change", resource))
     }
 }
@@ -203,29 +234,65 @@ impl Updates {
 }
 
 /// Runs a task on a worker; `None` if it takes longer than `timeout`.
-async fn within<K: PartialEq, T: Send + 'static>(
-    workers: &Workers<K>,
-    object: Option<K>,
+async fn within<C: Claim, T: Send + 'static>(
+    workers: &Workers<C>,
+    claim: C,
     timeout: Duration,
     task: impl FnOnce(Deadline) -> T + Send + 'static,
 ) -> Option<T> {
     let deadline = Deadline::after(timeout);
-    let answer = workers.run(object, timeout, move |_| task(deadline));
+    let answer = workers.run(claim, Duration::MAX, move |_| task(deadline));
     match deadline.later(PATIENCE).instant() {
         Some(limit) => tokio::time::timeout_at(limit.into(), answer).await.ok()?,
         None => answer.await,
     }
 }
 
-fn ends_a_hang(operation: &Operation) -> bool {
-    matches!(
-        operation,
+fn kind_of(operation: &Operation) -> Kind {
+    match operation {
         Operation::DelConnectionUnilaterally { .. }
-            | Operation::DemoteFailingIo { .. }
-            | Operation::DetachFailingIo { .. }
-            | Operation::DisconnectUnilaterally { .. }
-            | Operation::ResumeIo { .. }
-    )
+        | Operation::DemoteFailingIo { .. }
+        | Operation::DetachFailingIo { .. }
+        | Operation::DisconnectUnilaterally { .. }
+        | Operation::ResumeIo { .. } => Kind::EndsHang,
+        _ => Kind::Request,
+    }
+}
+
+/// A rename has two resources, and so counts for all, like an operation on a minor.
+fn resource_of(operation: &Operation) -> Option<&ResourceName> {
+    use Operation as Op;
+    match operation {
+        Op::NewResource { resource, .. }
+        | Op::ChangeResourceOptions { resource, .. }
+        | Op::DelResource { resource }
+        | Op::Primary { resource }
+        | Op::InitializeFromHere { resource }
+        | Op::DeclareDataCurrent { resource }
+        | Op::PromoteUnfenced { resource }
+        | Op::Secondary { resource }
+        | Op::DemoteFailingIo { resource }
+        | Op::Down { resource }
+        | Op::NewMinor { resource, .. }
+        | Op::ForgetPeer { resource, .. }
+        | Op::NewPeer { resource, .. }
+        | Op::NewPath { resource, .. }
+        | Op::DelPath { resource, .. }
+        | Op::ChangePeerDeviceOptions { resource, .. } => Some(resource),
+        Op::Verify { peer_device, .. }
+        | Op::InvalidatePeer { peer_device, .. }
+        | Op::PauseSync { peer_device }
+        | Op::ResumeSync { peer_device } => Some(&peer_device.resource),
+        Op::Connect { connection, .. }
+        | Op::ConnectDiscardingLocalData { connection, .. }
+        | Op::ConnectTentatively { connection, .. }
+        | Op::ChangeNetOptions { connection, .. }
+        | Op::Disconnect { connection }
+        | Op::DisconnectUnilaterally { connection }
+        | Op::DelConnection { connection }
+        | Op::DelConnectionUnilaterally { connection } => Some(&connection.resource),
+        _ => None,
+    }
 }
 
 fn not_started(op: &str, target: &str) -> Error {

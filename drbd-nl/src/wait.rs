@@ -45,7 +45,7 @@ impl<T: Transport> Watcher<T> {
     }
 
     /// Waits until every connection of a resource is up: drbdadm's
-    /// `wait-connect`.
+    /// `wait-connect`. The peer's disk states follow a moment later; wait for those that you need with [`Watcher::wait_for`].
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`] when the resource does not exist at the time of

@@ -534,7 +534,7 @@ pub(crate) fn error(kind: ErrorKind, text: impl Into<String>) -> Error {
 pub(crate) fn module_not_loaded() -> Error {
     error(
         ErrorKind::ModuleNotLoaded,
-        "the DRBD kernel module was unloaded",
+        "the DRBD kernel module is not loaded",
     )
 }
 

@@ -16,6 +16,7 @@ fn main() {
     println!("cargo::rustc-check-cfg=cfg(lxc_linked)");
     for input in [
         "build",
+        "src/command_cgroup.rs",
         "src/helper",
         "src/monitors.rs",
         "src/sys",

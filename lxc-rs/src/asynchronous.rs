@@ -7,7 +7,7 @@ use std::process::ExitStatus;
 use std::sync::{Arc, LazyLock, mpsc};
 use std::time::Duration;
 
-use bounded_workers::Workers;
+use bounded_workers::{Claim, Workers};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::net::unix::pipe::{Receiver, Sender};
@@ -18,12 +18,11 @@ use crate::{
     StartOptions, State, Stats,
 };
 
-/// By the container's directory.
-static CHANGES: LazyLock<Workers<PathBuf>> = LazyLock::new(|| Workers::new(64));
+static CHANGES: LazyLock<Workers<Change>> = LazyLock::new(|| Workers::new(64));
 /// Each has about a dozen descriptors, and the usual limit is 1024.
-static COMMANDS: LazyLock<Workers<PathBuf>> = LazyLock::new(|| Workers::new(48));
+static COMMANDS: LazyLock<Workers> = LazyLock::new(|| Workers::new(48));
 /// Queries and waits. They have workers of their own, because they may wait for a change.
-static OTHERS: LazyLock<Workers<PathBuf>> = LazyLock::new(|| Workers::new(128));
+static OTHERS: LazyLock<Workers> = LazyLock::new(|| Workers::new(128));
 
 /// The name of a container, with the calls of [`Container`] as futures. It needs a tokio runtime with I/O and time.
 ///
@@ -37,11 +36,12 @@ static OTHERS: LazyLock<Workers<PathBuf>> = LazyLock::new(|| Workers::new(128));
 /// |---|---|
 /// | a wait | it ends |
 /// | `attach_run`, `attach_piped` | the command is killed, with all its processes |
-/// | `shutdown`, `ensure_stopped`, `freeze` | it ends as at its deadline: the container may still halt, or stay frozen |
+/// | `freeze` | it ends as at its deadline: the container may stay frozen |
 /// | any other change, and a query | it runs to its end or its deadline |
 ///
-/// The next change of the container waits for a dropped one, on any handle. So a call can be repeated at once, and
-/// finds the first one's work either complete or undone. If it is complete, `create` and `start` report
+/// The changes of a container run one after the other, on all handles, and so do dropped ones. Only `stop` and
+/// `ensure_destroyed` do not wait for a shutdown. So a call can be repeated at once, and finds the first one's work
+/// either complete or undone. If it is complete, `create` and `start` report
 /// [`ErrorKind::AlreadyDefined`] and [`ErrorKind::AlreadyRunning`] as usual, and the `ensure` calls return `false`.
 ///
 /// The process runs at most 64 changes, 48 `attach_run` and 128 other calls at once, including dropped ones. The time that a call waits
@@ -80,11 +80,32 @@ macro_rules! async_forms {
     )*};
 }
 
-#[derive(Clone, Copy)]
 enum Queue {
     Change,
+    Halt,
+    Kill,
+    /// With the directory of the clone.
+    Clone(PathBuf),
     Command,
     Other,
+}
+
+/// A change of the container in this directory.
+struct Change(PathBuf, Queue);
+
+impl Claim for Change {
+    fn waits_for(&self, earlier: &Self, _: bool) -> bool {
+        let is_same = self.0 == earlier.0;
+        match (&self.1, &earlier.1) {
+            (Queue::Kill, Queue::Halt) => false,
+            (Queue::Clone(own), Queue::Clone(other)) => {
+                own == other || *own == earlier.0 || *other == self.0
+            }
+            (Queue::Clone(own), _) => is_same || *own == earlier.0,
+            (_, Queue::Clone(other)) => is_same || *other == self.0,
+            _ => is_same,
+        }
+    }
 }
 
 impl AsyncContainer {
@@ -139,8 +160,8 @@ impl AsyncContainer {
 
     async_forms! {
         Change start(options: &StartOptions) -> Outcome;
-        Change shutdown() -> Outcome;
-        Change stop() -> Outcome;
+        Halt shutdown() -> Outcome;
+        Kill stop() -> Outcome;
         Change reboot() -> Outcome;
         Change freeze() -> Outcome;
         Change unfreeze() -> Outcome;
@@ -150,7 +171,7 @@ impl AsyncContainer {
         Change destroy() -> Outcome;
         Change destroy_with_snapshots() -> Outcome;
         Change ensure_running(options: &StartOptions) -> bool;
-        Change ensure_stopped() -> bool;
+        Halt ensure_stopped() -> bool;
         Change ensure_snapshot(options: &SnapshotOptions) -> bool;
         Other wait_gone() -> bool;
         Command attach_run(command: &AttachCommand) -> Outcome<AttachOutput>;
@@ -167,9 +188,12 @@ impl AsyncContainer {
         options: &CloneOptions,
         deadline: Duration,
     ) -> Result<Outcome<Self>> {
-        let options = options.clone();
+        let (options, queue) = (
+            options.clone(),
+            Queue::Clone(self.lxcpath.container_dir(&name)),
+        );
         let work = move |original: Container, left| original.clone_to(name, &options, left);
-        let cloned = self.on_container(Queue::Change, "clone", deadline, work);
+        let cloned = self.on_container(queue, "clone", deadline, work);
         Ok((cloned.await?).map(|clone| Self::new(clone.lxcpath(), clone.name().clone())))
     }
 
@@ -180,8 +204,7 @@ impl AsyncContainer {
     /// As that.
     pub async fn ensure_destroyed(&self, deadline: Duration) -> Result<bool> {
         let work = |it: Self, left| Container::ensure_destroyed(&it.lxcpath, &it.name, left);
-        self.on_worker(Queue::Change, "destroy", deadline, work)
-            .await
+        self.on_worker(Queue::Kill, "destroy", deadline, work).await
     }
 
     /// Makes any other change, such as [`Container::rename`]. `work` gets what is left of the deadline.
@@ -194,7 +217,8 @@ impl AsyncContainer {
         deadline: Duration,
         work: impl FnOnce(Container, Duration) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        self.on_container(Queue::Change, "change", deadline, work)
+        let work = |it: Self, left| work(it.open("change")?, left);
+        self.on_worker(Queue::Change, "change", deadline, work)
             .await
     }
 
@@ -208,9 +232,8 @@ impl AsyncContainer {
         deadline: Duration,
         query: impl FnOnce(&Container) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let work = |container: Container, left| container.query_within(left, query)?.done();
-        self.on_container(Queue::Other, "query", deadline, work)
-            .await
+        let work = |it: Self, left| it.open("query")?.query_within(left, query)?.done();
+        self.on_worker(Queue::Other, "query", deadline, work).await
     }
 
     /// As [`Container::state`].
@@ -270,6 +293,11 @@ impl AsyncContainer {
         Ok((child, pipes))
     }
 
+    fn open(self, call: &'static str) -> Result<Container> {
+        Container::open_for(call, &self.lxcpath, self.name)
+    }
+
+    /// The container's waits and commands end when the future is dropped, so `work` must not return it.
     async fn on_container<T: Send + 'static>(
         &self,
         queue: Queue,
@@ -284,7 +312,7 @@ impl AsyncContainer {
                 io::pipe().map_err(|error| it.error(ErrorKind::Io, call, "no pipe").os(error));
             let (dropped, writer) = pipe?;
             drop(to_future.send(writer));
-            let mut container = Container::open_for(call, &it.lxcpath, it.name)?;
+            let mut container = it.open(call)?;
             container.dropped = Some(Arc::new(dropped));
             work(container, left)
         };
@@ -298,13 +326,17 @@ impl AsyncContainer {
         deadline: Duration,
         work: impl FnOnce(Self, Duration) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (workers, object) = match queue {
-            Queue::Change => (&CHANGES, Some(self.dir())),
-            Queue::Command => (&COMMANDS, None),
-            Queue::Other => (&OTHERS, None),
-        };
         let own = self.clone();
-        let answer = workers.run(object, deadline, |left| work(own, left)).await;
+        let work = |left| work(own, left);
+        let answer = match queue {
+            Queue::Command => COMMANDS.run((), deadline, work).await,
+            Queue::Other => OTHERS.run((), deadline, work).await,
+            change => {
+                CHANGES
+                    .run(Change(self.dir(), change), deadline, work)
+                    .await
+            }
+        };
         let detail = "earlier calls have not ended by the deadline; this one was not started";
         answer.unwrap_or_else(|| Err(self.error(ErrorKind::Timeout, call, detail)))
     }

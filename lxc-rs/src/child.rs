@@ -1,13 +1,16 @@
 //! A command that runs inside a container while the caller goes on.
 
+use std::ffi::OsString;
 use std::io::{self, PipeReader, PipeWriter};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStringExt;
 use std::process::ExitStatus;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::attach::{AttachCommand, exit};
 use crate::call::Call;
+use crate::command_cgroup::CommandCgroup;
 use crate::container::Container;
 use crate::ended::{Ended, broken, ended};
 use crate::error::{Error, ErrorKind, Result};
@@ -51,7 +54,9 @@ impl Container {
         deadline: Duration,
     ) -> Result<AttachChild> {
         // The caller decides how long it may run.
-        let mut call = self.attach_call(command, Duration::MAX)?;
+        let mut command = command.clone();
+        command.attach.has_handle = true;
+        let mut call = self.attach_call(&command, Duration::MAX)?;
         call.dropped = None;
         let mut helper = call.begin(Some(stdio))?;
         call.deadline = deadline;
@@ -60,7 +65,7 @@ impl Container {
             .pidfd()
             .and_then(|pidfd| Ok((pidfd, helper.next(&[])?)));
         match attached {
-            Ok((helper_pidfd, Next::Event(Event::Attached { pid }))) => {
+            Ok((helper_pidfd, Next::Event(Event::Attached { pid, cgroup }))) => {
                 helper.until(None);
                 call.trace(None);
                 Ok(AttachChild(Arc::new(Shared {
@@ -68,6 +73,7 @@ impl Container {
                     container: self.name().clone(),
                     attach: command.attach.clone(),
                     pid: pid.cast_unsigned(),
+                    cgroup: cgroup.map(|dir| CommandCgroup::at(OsString::from_vec(dir).into())),
                     helper_pidfd,
                     progress: Mutex::new((Some(helper), None)),
                 })))
@@ -133,6 +139,7 @@ struct Shared {
     container: ContainerName,
     attach: Attach,
     pid: u32,
+    cgroup: Option<CommandCgroup>,
     /// The helper ends with the command. Waiting for that needs no lock.
     helper_pidfd: OwnedFd,
     /// The helper, until it is known how it has ended.
@@ -157,7 +164,10 @@ impl AttachChild {
             .0
             .as_mut()
             .and_then(|helper| helper.signal(number).ok());
-        let sent = sent.ok_or_else(|| {
+        // The helper ends with the first process, and the cgroup with the last.
+        let cgroup = self.0.cgroup.as_ref().filter(|_| number == KILL);
+        let killed = cgroup.is_some_and(CommandCgroup::kill).then_some(());
+        let sent = sent.or(killed).ok_or_else(|| {
             self.call("signal")
                 .error(ErrorKind::NotRunning, "the command has ended")
         });
@@ -166,7 +176,7 @@ impl AttachChild {
     }
 
     /// Kills the command and all processes that it has started, as the deadline of [`Container::attach_run`] does.
-    /// Its pipes still have the output so far.
+    /// That also works after its first process has ended. Its pipes still have the output so far.
     ///
     /// # Errors
     ///
@@ -248,6 +258,9 @@ impl Drop for Shared {
             .unwrap_or_else(PoisonError::into_inner);
         if let Some(helper) = progress.0.take() {
             helper.detach();
+        }
+        if let Some(cgroup) = &self.cgroup {
+            cgroup.dissolve(false);
         }
     }
 }

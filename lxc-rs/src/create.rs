@@ -90,7 +90,7 @@ impl<'a> CreateSpec<'a> {
     }
 
     /// Makes the root file system a writable snapshot of a subvolume, with the subvolumes in it. No file is copied, and
-    /// the original stays as it is. It must be on the lxcpath's file system. This needs root.
+    /// the original stays as it is. It must be on the lxcpath's file system. This needs root, and excludes [`tree`](Self::tree).
     pub fn subvolume(mut self, source: impl Into<PathBuf>) -> Self {
         self.subvolume = Some(source.into());
         self
@@ -254,6 +254,10 @@ impl Container {
             && !source.is_dir()
         {
             let detail = format!("{} is not a directory to copy", source.display());
+            return Err(call.error(ErrorKind::InvalidInput, detail));
+        }
+        if subvolume.is_some() && tree.is_some() {
+            let detail = "`subvolume` and `tree` are two sources; add files with `populate_send`";
             return Err(call.error(ErrorKind::InvalidInput, detail));
         }
         if let Some(source) = &subvolume

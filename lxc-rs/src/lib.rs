@@ -114,6 +114,7 @@ mod checkpoint;
 mod child;
 mod client;
 mod clone;
+mod command_cgroup;
 mod config;
 mod config_file;
 mod container;

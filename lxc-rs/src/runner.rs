@@ -142,7 +142,7 @@ impl Helper {
         });
         self.undoes = *verb == Verb::Create;
         self.has_command = matches!(verb, Verb::Attach { .. });
-        let may_give_up = asks || self.has_command || matches!(verb, Verb::Shutdown | Verb::Freeze);
+        let may_give_up = asks || self.has_command || *verb == Verb::Freeze;
         self.dropped = dropped.filter(|_| may_give_up).cloned();
     }
 

@@ -239,6 +239,8 @@ wire_struct! {
         /// Variables of the helper's environment to keep, unless all are kept.
         keep: Vec<Bytes>,
         cwd: Bytes,
+        /// The library has a handle that dissolves the command's cgroup.
+        has_handle: bool,
         uid: Option<u32>,
         gid: Option<u32>,
         groups: Option<Vec<u32>>,
@@ -351,7 +353,7 @@ wire_enum! {
         /// [`Filled`].
         1 Populate { rootfs: Bytes },
         /// The attached command runs; from now on each byte is a signal for it.
-        2 Attached { pid: i32 },
+        2 Attached { pid: i32, cgroup: Option<Bytes> },
         /// The result; the last message.
         3 Done { reply: Reply },
     }

@@ -67,6 +67,16 @@ async fn a_dropped_transfer_can_be_repeated_at_once() {
         .await
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::AlreadyExists, "{error}");
+
+    for _ in 0..10 {
+        let snapshot = data.snapshot(&root, "data.2", Access::ReadOnly).unwrap();
+        let (writer, mut reader) = tokio::io::duplex(1);
+        tokio::select! {
+            sent = snapshot.send_async(writer, &send) => panic!("{sent:?}"),
+            _ = reader.read_u8() => {}
+        }
+        assert!(ensure_deleted(&root, "data.2", &DeleteOptions::new()).unwrap());
+    }
 }
 
 #[test]

@@ -11,7 +11,7 @@ use btrfs_ops::stream::{self, Command as Item, Commands, Reader, Version, Writer
 use btrfs_ops::{
     Access, ErrorKind, Progress, ReceiveOptions, ReceivedUuid, Scope, SendOptions, SubvolId,
     Subvolume, SubvolumeInfo, Unusable, incremental, list, partial_receives, receive,
-    remove_partial_receives, sync,
+    receive_async, remove_partial_receives, sync,
 };
 
 use nix::fcntl::{FcntlArg, fcntl};
@@ -111,6 +111,10 @@ fn chain(seed: u64, snapshots: usize, changes: usize) {
         _ => SendOptions::new().compressed(),
     };
     let stream = PathBuf::from("/run/stream");
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     for i in 0..snapshots {
         tree.grow(changes);
         let name = format!("s{i}");
@@ -131,6 +135,11 @@ fn chain(seed: u64, snapshots: usize, changes: usize) {
         let appended = File::options().append(true).open("/run/direct").unwrap();
         snapshot.send_to(&appended, &options).unwrap();
         assert!(fs::read("/run/direct").unwrap() == bytes.repeat(2));
+        let mut sink = Vec::new();
+        runtime
+            .block_on(snapshot.send_async(&mut sink, &options))
+            .unwrap();
+        assert!(sink == bytes);
         let summary = stream::verify(&bytes[..]).unwrap();
         assert_eq!(summary.bytes.0, length);
         assert_eq!(summary.subvolumes.len(), 1);
@@ -140,7 +149,11 @@ fn chain(seed: u64, snapshots: usize, changes: usize) {
         btrfs_receive(&stream, &stores.theirs.path);
         let into = File::open(&stores.ours.path).unwrap();
         let started = Instant::now();
-        let received = receive(&into, &bytes[..], &ReceiveOptions::new()).unwrap();
+        let received = match i % 2 {
+            0 => receive(&into, &bytes[..], &ReceiveOptions::new()),
+            _ => runtime.block_on(receive_async(&into, &bytes[..], &ReceiveOptions::new())),
+        };
+        let received = received.unwrap();
         let took = started.elapsed();
         let [done] = &received.subvolumes[..] else {
             panic!("one subvolume")

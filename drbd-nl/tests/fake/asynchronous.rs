@@ -30,6 +30,25 @@ async fn change_waits_for_a_dropped_one_of_its_resource() {
 }
 
 #[tokio::test]
+async fn change_of_a_minor_waits_for_dropped_steps() {
+    let pair = Pair::in_sync(Dialect::V9);
+    let (drbd, resource) = (AsyncDrbd::from(pair.cluster.drbd("node2").unwrap()), r0());
+    let minor = pair.cluster.state("node2").resources[0].devices[0].minor;
+    let (start, started) = tokio::sync::oneshot::channel();
+    let steps = drbd.change(&resource, TIMEOUT, move |drbd, left| {
+        start.send(()).unwrap();
+        std::thread::sleep(Duration::from_millis(200));
+        drbd.ensure(&Operation::Down { resource: r0() }, left)
+    });
+    tokio::select! {
+        _ = steps => {}
+        _ = started => {}
+    }
+    let detached = drbd.ensure(&Operation::Detach { minor }, TIMEOUT).await;
+    assert!(!detached.unwrap());
+}
+
+#[tokio::test]
 async fn ensure_can_be_repeated_and_names_an_unanswered_operation() {
     let pair = Pair::in_sync(Dialect::V9);
     let drbd = AsyncDrbd::from(pair.cluster.drbd("node1").unwrap());

@@ -4,13 +4,15 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 use std::io::{IsTerminal, Read};
 use std::mem;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use crate::command_group::CommandGroup;
+use crate::command_cgroup::{self, CommandCgroup};
 use crate::container::Container;
 use crate::os;
 use crate::sys::{self, call};
+use crate::traces::cgroups_of;
 use crate::wire::{Attach, Event, Failure, KILL, Reply, STDIO};
 use crate::{c_string, internal, optional, pointer, pointers, say, strings};
 
@@ -72,6 +74,53 @@ unsafe extern "C" fn execute(payload: *mut c_void) -> c_int {
     let errno = unsafe { os::exec(&payload.argv) };
     os::write_raw(payload.report, &errno.to_le_bytes());
     127
+}
+
+/// A command's process group and cgroup. It has no cgroup without version 2, or without the right to create one.
+struct CommandGroup {
+    pid: i32,
+    cgroup: Option<CommandCgroup>,
+    /// Somebody may still want to kill the processes that outlive the first.
+    has_handle: bool,
+}
+
+impl CommandGroup {
+    /// `pid` is a child of this process that has no children yet.
+    fn around(pid: i32, has_handle: bool) -> Self {
+        // A handle may outlive the process, so the number alone could name the cgroup of a later command.
+        let name = format!(
+            "lxc-rs.{pid}.{}",
+            UNIX_EPOCH.elapsed().unwrap_or_default().as_micros()
+        );
+        let parent = cgroups_of(pid, |controllers, _| controllers.is_empty()).pop();
+        let dir = parent.map(|parent| parent.join(name));
+        let dir = dir.filter(|dir| std::fs::create_dir(dir).is_ok());
+        if let Some(dir) = &dir {
+            // The process group remains.
+            let _ = command_cgroup::set(&dir.join("cgroup.procs"), &pid.to_string());
+        }
+        let cgroup = dir.map(CommandCgroup::at);
+        Self {
+            pid,
+            cgroup,
+            has_handle,
+        }
+    }
+
+    /// Must precede the reaping of the command, after which its number could be another's.
+    fn kill(&self) {
+        self.cgroup.as_ref().map(CommandCgroup::kill);
+        os::kill_child(-self.pid);
+        os::kill_child(self.pid);
+    }
+}
+
+impl Drop for CommandGroup {
+    fn drop(&mut self) {
+        if let Some(cgroup) = &self.cgroup {
+            cgroup.dissolve(self.has_handle);
+        }
+    }
 }
 
 pub(crate) fn run(
@@ -149,7 +198,7 @@ pub(crate) fn run(
         return Err(Failure::Call { code: attached });
     }
 
-    let mut group = CommandGroup::around(pid);
+    let mut group = CommandGroup::around(pid, attach.has_handle);
     // The library speaks this early only if nobody waits for the command any more.
     let [is_given_up] = os::ready([Some(socket.as_fd())], Duration::ZERO);
     let mut said = Vec::new();
@@ -160,7 +209,11 @@ pub(crate) fn run(
     };
     if in_time && (&report).take(1).read_to_end(&mut said).is_ok() && said == [READY] {
         // If the other end is closed, the next read of the socket shows it.
-        let _ = say(socket, &Event::Attached { pid });
+        let cgroup = group
+            .cgroup
+            .as_ref()
+            .map(|it| it.dir.as_os_str().as_bytes().to_vec());
+        group.has_handle &= say(socket, &Event::Attached { pid, cgroup }).is_ok();
         in_time = attend(&mut group, socket, ends);
     }
     if !in_time {
@@ -209,19 +262,16 @@ fn attend(group: &mut CommandGroup, socket: &mut UnixStream, ends: Instant) -> b
             [Some(pidfd.as_fd()), ears],
             left.saturating_add(Duration::from_millis(1)),
         );
-        if ended {
-            return true;
-        }
         if spoke {
             let mut signal = [0];
             match socket.read(&mut signal) {
                 Ok(1) if signal == [KILL] => group.kill(),
                 Ok(1) => os::signal_child(pid, signal[0].into()),
                 // The other end was closed: the command continues alone.
-                _ => listening = false,
+                _ => (listening, group.has_handle) = (false, false),
             }
-        } else if left.is_zero() {
-            return false;
+        } else if ended || left.is_zero() {
+            return ended;
         }
     }
 }

@@ -17,7 +17,8 @@
 
 mod announce;
 mod attach;
-mod command_group;
+#[path = "../command_cgroup.rs"]
+mod command_cgroup;
 mod container;
 mod defaults;
 mod delivery;

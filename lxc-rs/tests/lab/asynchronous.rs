@@ -24,6 +24,7 @@ fn commands_and_async_calls_pass_on_a_node() {
         "asynchronous::inner_a_deadline_ends_all_processes_of_a_command_and_keeps_its_output",
         "asynchronous::inner_a_child_is_awaited_and_killed_from_different_tasks",
         "asynchronous::inner_ensure_calls_can_be_dropped_and_repeated_at_once",
+        "asynchronous::inner_changes_of_one_container_run_one_after_the_other",
         "asynchronous::inner_calls_that_wait_for_their_turn_use_no_descriptors",
     ];
     in_node(&tests, &[]);
@@ -94,6 +95,32 @@ async fn inner_a_child_is_awaited_and_killed_from_different_tasks() {
         child.wait(Duration::ZERO).unwrap().unwrap().signal(),
         Some(9)
     );
+
+    // A kill reaches the processes that outlive the first, and only a kill ends them.
+    for is_killed in [true, false] {
+        let command = AttachCommand::shell("/bin/busybox sleep 4714 &");
+        let (child, _pipes) = m1.attach_piped(&command, LONG).await.unwrap();
+        assert!(child.wait_async().await.unwrap().success());
+        eventually("the orphan runs", || sleepers() == 1);
+        if is_killed {
+            child.kill().unwrap();
+        }
+        drop(child);
+        eventually("only a kill ends it", || {
+            sleepers() == usize::from(!is_killed)
+        });
+        assert_eq!(
+            oracle("find", &["/sys/fs/cgroup", "-name", "lxc-rs.*"]).trim(),
+            ""
+        );
+    }
+    // A container that a change returns is not tied to that future.
+    let returned = m1.change(LONG, |container, _| Ok(container)).await.unwrap();
+    sh(
+        &returned,
+        "/bin/busybox grep -l '471[4]' /proc/[0-9]*/cmdline | while IFS=/ read _ _ pid _; do kill $pid; done",
+    );
+    eventually("the orphan ends", || sleepers() == 0);
 
     let running = m1.clone();
     let running = tokio::spawn(async move {
@@ -210,4 +237,39 @@ async fn inner_calls_that_wait_for_their_turn_use_no_descriptors() {
     }
     calls.join_all().await;
     m1.stop(LONG).await.unwrap().done().unwrap();
+}
+
+#[tokio::test]
+#[ignore = "runs inside a node"]
+async fn inner_changes_of_one_container_run_one_after_the_other() {
+    let store = store("order");
+    let image = create(&store, "image").dir().join("rootfs");
+    let spec = || {
+        CreateSpec::new(name("web"))
+            .config("lxc.net.0.type", "empty")
+            .subvolume(&image)
+    };
+    let both = AsyncContainer::ensure_created(&store, spec().tree(&image), LONG).await;
+    assert_eq!(both.unwrap_err().kind(), ErrorKind::InvalidInput);
+    let create = || AsyncContainer::ensure_created(&store, spec(), LONG);
+    let created = tokio::try_join!(create(), create(), create()).unwrap();
+    assert_eq!(created, (true, false, false));
+
+    let [web, copy] = ["web", "copy"].map(|it| AsyncContainer::new(&store, name(it)));
+    let options = lxc_rs::CloneOptions::new();
+    for milliseconds in [1, 5, 20] {
+        let clone = web.clone_to(name("copy"), &options, LONG);
+        drop(timeout(Duration::from_millis(milliseconds), clone).await);
+        copy.ensure_destroyed(LONG).await.unwrap();
+        web.change(LONG, |_, _| Ok(())).await.unwrap();
+        assert!(!copy.dir().exists());
+    }
+
+    // The init takes seconds to halt. The start waits for that, and a kill need not.
+    let options = StartOptions::new();
+    web.ensure_running(&options, LONG).await.unwrap();
+    drop(timeout(Duration::from_millis(500), web.ensure_stopped(LONG)).await);
+    assert!(web.ensure_running(&options, LONG).await.unwrap());
+    drop(timeout(Duration::from_millis(100), web.ensure_stopped(LONG)).await);
+    assert!(web.ensure_destroyed(LONG).await.unwrap());
 }

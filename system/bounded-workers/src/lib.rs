@@ -1,31 +1,70 @@
 #![doc = include_str!("../README.md")]
 
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 
-/// Is closed when its call has ended.
-type Ended = watch::Receiver<()>;
+/// The least time in which tokio may start a thread, so that a call with a timeout of zero is made.
+const LEAST_TO_START: Duration = Duration::from_secs(1);
 
-/// A limit on the calls that run at once. `K` identifies the object of a call.
-#[derive(Debug)]
-pub struct Workers<K = ()> {
-    permits: Arc<Semaphore>,
-    dropped: Mutex<Vec<(K, Ended)>>,
+/// What a call works on, as far as that decides the order of calls.
+pub trait Claim {
+    /// Whether this call must wait for the end of an `earlier` one, whose future may have been dropped.
+    fn waits_for(&self, earlier: &Self, is_dropped: bool) -> bool;
 }
 
-impl<K: PartialEq> Workers<K> {
+/// For calls that wait for no other.
+impl Claim for () {
+    fn waits_for(&self, (): &Self, _: bool) -> bool {
+        false
+    }
+}
+
+/// A limit on the calls that run at once, and their order.
+#[derive(Debug)]
+pub struct Workers<C = ()> {
+    permits: Arc<Semaphore>,
+    calls: Mutex<Vec<(C, Arc<Call>)>>,
+}
+
+#[derive(Debug)]
+struct Call {
+    /// Is closed when the call has ended. Nothing is ever sent.
+    ended: watch::Receiver<()>,
+    /// The worker has started, or the future has given up, whichever set this first.
+    is_decided: AtomicBool,
+    is_dropped: AtomicBool,
+}
+
+impl Call {
+    fn decide(&self) -> bool {
+        !self.is_decided.swap(true, SeqCst)
+    }
+}
+
+/// Lives as long as the future of a call.
+struct Awaited(Arc<Call>);
+
+impl Drop for Awaited {
+    fn drop(&mut self) {
+        self.0.decide();
+        self.0.is_dropped.store(true, SeqCst);
+    }
+}
+
+impl<C: Claim> Workers<C> {
     /// At most `limit` calls run at once, including dropped ones.
     #[must_use]
     pub fn new(limit: usize) -> Self {
         Self {
             permits: Arc::new(Semaphore::new(limit)),
-            dropped: Mutex::default(),
+            calls: Mutex::default(),
         }
     }
 
-    /// Runs `work` once a worker is free and the dropped calls on `object` have ended. It gets what is left of
+    /// Runs `work` once the calls that `claim` waits for have ended, and a worker is free. It gets what is left of
     /// `timeout`. Returns `None` if it has not started within that time.
     ///
     /// # Panics
@@ -33,75 +72,75 @@ impl<K: PartialEq> Workers<K> {
     /// If `work` does, and outside a tokio runtime with time enabled.
     pub async fn run<T: Send + 'static>(
         &self,
-        object: Option<K>,
+        claim: C,
         timeout: Duration,
         work: impl FnOnce(Duration) -> T + Send + 'static,
     ) -> Option<T> {
-        let (permit, left) = self.turn(object.as_ref(), timeout).await?;
+        // Without a timeout no clock is read, which is a system call on some kernels.
+        let begun = (timeout != Duration::MAX).then(Instant::now);
+        let left = move || begun.map_or(timeout, |it| timeout.saturating_sub(it.elapsed()));
         let (running, ended) = watch::channel(());
-        let _note = NoteIfDropped(self, object.map(|object| (object, ended)));
-        let task = tokio::task::spawn_blocking(move || {
-            let _held = (permit, running);
-            work(left)
+        let call = Arc::new(Call {
+            ended,
+            is_decided: false.into(),
+            is_dropped: false.into(),
         });
-        match task.await.map_err(|error| error.try_into_panic()) {
-            Ok(result) => Some(result),
+        let awaited = Awaited(Arc::clone(&call));
+        let turn = async {
+            self.await_earlier_calls(claim, &awaited.0).await;
+            Arc::clone(&self.permits).acquire_owned().await
+        };
+        let permit = within(timeout, turn).await?.ok()?;
+        let mut task = tokio::task::spawn_blocking(move || {
+            let _held = (permit, running);
+            call.decide().then(|| work(left()))
+        });
+        let joined = match within(left().max(LEAST_TO_START), &mut task).await {
+            Some(joined) => joined,
+            None if awaited.0.decide() => return None,
+            None => task.await,
+        };
+        match joined.map_err(|error| error.try_into_panic()) {
+            Ok(result) => result,
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
             // The runtime is shutting down.
             Err(Err(_)) => None,
         }
     }
 
-    /// Returns a worker's permit, and what is left of `timeout`.
-    async fn turn(
-        &self,
-        object: Option<&K>,
-        timeout: Duration,
-    ) -> Option<(OwnedSemaphorePermit, Duration)> {
-        // A call that need not wait reads no clock, which is a system call on some kernels.
-        if self.dropped_call_on(object).is_none()
-            && let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned()
-        {
-            return Some((permit, timeout));
+    /// Whether a call has outlived its future.
+    pub fn has_dropped_calls(&self) -> bool {
+        (self.calls().iter()).any(|(_, call)| call.is_dropped.load(SeqCst))
+    }
+
+    /// Returns with `call` in the list.
+    async fn await_earlier_calls(&self, claim: C, call: &Arc<Call>) {
+        loop {
+            let mut ended = {
+                let mut calls = self.calls();
+                let mut earlier = calls.iter();
+                match earlier.find(|(other, it)| claim.waits_for(other, it.is_dropped.load(SeqCst)))
+                {
+                    Some((_, earlier)) => earlier.ended.clone(),
+                    None => return calls.push((claim, Arc::clone(call))),
+                }
+            };
+            let _ = ended.changed().await;
         }
-        let begun = Instant::now();
-        let turn = async {
-            while let Some(mut ended) = self.dropped_call_on(object) {
-                // Nothing is ever sent, so this fails when the call ends.
-                let _ = ended.changed().await;
-            }
-            Arc::clone(&self.permits).acquire_owned().await
-        };
-        let permit = tokio::time::timeout(timeout, turn).await.ok()?.ok()?;
-        Some((permit, timeout.saturating_sub(begun.elapsed())))
     }
 
-    fn dropped_call_on(&self, object: Option<&K>) -> Option<Ended> {
-        let mut dropped = self.dropped();
-        dropped.retain(|(_, ended)| is_running(ended));
-        let (_, ended) = dropped.iter().find(|(other, _)| Some(other) == object)?;
-        Some(ended.clone())
+    /// Those that have not ended.
+    fn calls(&self) -> MutexGuard<'_, Vec<(C, Arc<Call>)>> {
+        let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+        calls.retain(|(_, call)| call.ended.has_changed().is_ok());
+        calls
     }
 }
 
-impl<K> Workers<K> {
-    fn dropped(&self) -> MutexGuard<'_, Vec<(K, Ended)>> {
-        self.dropped.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-fn is_running(ended: &Ended) -> bool {
-    ended.has_changed().is_ok()
-}
-
-/// Records a call that outlives its future.
-struct NoteIfDropped<'a, K>(&'a Workers<K>, Option<(K, Ended)>);
-
-impl<K> Drop for NoteIfDropped<'_, K> {
-    fn drop(&mut self) {
-        if let Some(call) = self.1.take().filter(|(_, ended)| is_running(ended)) {
-            self.0.dropped().push(call);
-        }
+async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> Option<T> {
+    match timeout {
+        Duration::MAX => Some(future.await),
+        _ => tokio::time::timeout(timeout, future).await.ok(),
     }
 }
 
@@ -109,33 +148,72 @@ impl<K> Drop for NoteIfDropped<'_, K> {
 mod tests {
     use super::*;
     use std::sync::mpsc;
+    use tokio::sync::oneshot;
 
     const SHORT: Duration = Duration::from_millis(10);
 
+    struct Object(u8);
+
+    impl Claim for Object {
+        fn waits_for(&self, earlier: &Self, is_dropped: bool) -> bool {
+            is_dropped && self.0 == earlier.0
+        }
+    }
+
     /// Starts and drops a call that lasts as long as the returned sender.
-    async fn drop_a_call(workers: &Workers<u8>, object: u8) -> mpsc::Sender<()> {
-        let (release, released) = mpsc::channel();
-        let call = workers.run(Some(object), Duration::MAX, move |_| released.recv());
-        assert!(tokio::time::timeout(SHORT, call).await.is_err());
-        release
+    async fn drop_a_call(workers: &Workers<Object>, object: u8) -> mpsc::Sender<()> {
+        let ((release, released), (start, started)) = (mpsc::channel(), oneshot::channel());
+        let work = move |_| (start.send(()), released.recv());
+        tokio::select! {
+            _ = workers.run(Object(object), Duration::MAX, work) => unreachable!(),
+            _ = started => release,
+        }
     }
 
     #[tokio::test]
-    async fn call_waits_only_for_the_dropped_calls_on_its_object() {
+    async fn call_waits_only_for_the_calls_that_its_claim_names() {
         let workers = Workers::new(2);
         let release = drop_a_call(&workers, 1).await;
-        assert_eq!(workers.run(Some(1), SHORT, |_| ()).await, None);
-        assert_eq!(workers.run(Some(2), SHORT, |_| ()).await, Some(()));
+        assert_eq!(workers.run(Object(1), SHORT, |_| ()).await, None);
+        assert_eq!(
+            workers.run(Object(2), Duration::MAX, |_| ()).await,
+            Some(())
+        );
         drop(release);
-        assert_eq!(workers.run(Some(1), Duration::MAX, |_| ()).await, Some(()));
+        assert_eq!(
+            workers.run(Object(1), Duration::MAX, |_| ()).await,
+            Some(())
+        );
     }
 
     #[tokio::test]
     async fn dropped_calls_count_towards_the_limit() {
         let workers = Workers::new(1);
         let release = drop_a_call(&workers, 1).await;
-        assert_eq!(workers.run(None, SHORT, |_| ()).await, None);
+        assert_eq!(workers.run(Object(2), SHORT, |_| ()).await, None);
         drop(release);
-        assert_eq!(workers.run(None, Duration::MAX, |_| ()).await, Some(()));
+        assert_eq!(
+            workers.run(Object(2), Duration::MAX, |_| ()).await,
+            Some(())
+        );
+    }
+
+    #[test]
+    fn call_that_waits_for_a_thread_never_starts_after_a_drop_or_its_timeout() {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_time().max_blocking_threads(1).build();
+        runtime.expect("a runtime").block_on(async {
+            let (workers, (start, started)) = (Workers::new(4), mpsc::channel());
+            let release = drop_a_call(&workers, 1).await;
+            let own = start.clone();
+            let dropped = workers.run(Object(2), Duration::MAX, move |_| own.send(()));
+            assert!(tokio::time::timeout(SHORT, dropped).await.is_err());
+            assert_eq!(
+                workers.run(Object(3), SHORT, move |_| start.send(())).await,
+                None
+            );
+            drop(release);
+            assert!(started.recv().is_err());
+        });
     }
 }

@@ -206,13 +206,13 @@ impl World {
                 });
             }
             Step::Limit(_, mebibytes) if !model.features.contains(Features::DIRECTORY) => {
-                let script = format!(
-                    "btrfs qgroup limit {mebibytes}M $0; btrfs qgroup assign 0/$(btrfs inspect-internal rootid $0) 1/7 $0 || :"
-                );
-                oracle(
-                    "sh",
-                    &["-ec", &script, dir.join("rootfs").to_str().unwrap()],
-                );
+                let rootfs = btrfs_ops::Subvolume::open(dir.join("rootfs")).unwrap();
+                let limit = Some(btrfs_ops::Bytes(mebibytes << 20));
+                btrfs_ops::ensure_limit(&rootfs, limit).unwrap();
+                assert!(!btrfs_ops::ensure_limit(&rootfs, limit).unwrap());
+                let script =
+                    "btrfs qgroup assign 0/$(btrfs inspect-internal rootid $0) 1/7 $0 || :";
+                oracle("sh", &["-ec", script, dir.join("rootfs").to_str().unwrap()]);
                 model.limit = Some(mebibytes << 20);
             }
             Step::Clear(_, key) => {
