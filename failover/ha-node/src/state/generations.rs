@@ -41,6 +41,8 @@ pub(crate) struct PeerGeneration {
     pub(crate) is_disk_lost: bool,
     /// This node's generation when it was first promoted without the peer, until the peer is UpToDate again.
     pub(crate) alone_since: Option<u64>,
+    /// This node was to be the victim of a split brain and has given up the rest, but was not overwritten.
+    pub(crate) is_given_up: bool,
 }
 
 impl PeerGeneration {
@@ -59,15 +61,13 @@ impl PeerGeneration {
         let may_be_newer = self.had == UNKNOWN && self.alone_since.is_some();
         (self.had > arrival.generation && !may_be_newer)
             || (self.lost_at > arrival.generation && was_detached)
-            || arrival
-                .diverged_at
-                .is_some_and(|at| self.has_diverged_elsewhere(at))
     }
 
     /// Whether this node has parted from the peer at another generation than the peer from it. One of them was reverted
     /// then, and neither bitmap has the writes in between.
-    fn has_diverged_elsewhere(self, at: u64) -> bool {
-        self.had > at
+    pub(crate) fn has_diverged_elsewhere(self, at: u64) -> bool {
+        self.is_given_up
+            || self.had > at
             || self
                 .alone_since
                 .is_some_and(|since| since.saturating_add(1) < at)
@@ -141,12 +141,16 @@ impl Generations {
 
     /// Records an arrival with `generation`, unless an earlier one has not been compared yet.
     pub(crate) fn record_arrival(&self, generation: u64, has_stayed_attached: bool) -> Result<()> {
+        // A partial resync can lower the generation of a replica that still has to be copied in full.
+        let earlier = self.arrival();
         let arrival = Arrival {
             generation,
             has_stayed_attached,
+            is_older: earlier.is_some_and(|it| it.is_older),
+            diverged_at: earlier.and_then(|it| it.diverged_at),
             ..Arrival::default()
         };
-        match self.arrival() {
+        match earlier {
             Some(earlier) if earlier.generation <= generation || earlier.generation == UNKNOWN => {
                 Ok(())
             }
@@ -171,9 +175,12 @@ impl Generations {
         let peers = self
             .peers()
             .unwrap_or_else(|_| [(0, PeerGeneration::unknown())].into());
-        let known = peers
-            .values()
-            .flat_map(|it| [it.alone_since, (it.had > 0).then_some(it.had)]);
+        let known = peers.values().flat_map(|it| {
+            [
+                it.alone_since,
+                (it.had > 0 || it.is_given_up).then_some(it.had),
+            ]
+        });
         let earliest = known.flatten().min();
         self.update_arrival(|arrival| {
             arrival.is_discarded = true;
@@ -182,8 +189,12 @@ impl Generations {
                 .or(earliest)
                 .or(Some(arrival.generation));
         })?;
-        self.forget_peers();
-        Ok(())
+        // The survivor must not be compared with the data that is discarded.
+        let given_up = PeerGeneration {
+            is_given_up: true,
+            ..PeerGeneration::default()
+        };
+        self.update_peers(&Vec::from_iter(peers.into_keys()), |peer| *peer = given_up)
     }
 
     /// Whether the record can be changed. One that cannot be forgotten would have the replica copied again and again.
@@ -234,11 +245,11 @@ impl Generations {
     /// Forgets what holds only until the peer is UpToDate again.
     pub(crate) fn record_caught_up(&self, node_id: u32) -> Result<()> {
         let known = self.of_peer(node_id);
-        if known.alone_since.is_none() && !known.is_disk_lost {
+        if known.alone_since.is_none() && !known.is_disk_lost && !known.is_given_up {
             return Ok(());
         }
         self.update_peers(&[node_id], |peer| {
-            (peer.alone_since, peer.is_disk_lost) = (None, false);
+            (peer.alone_since, peer.is_disk_lost, peer.is_given_up) = (None, false, false);
         })
     }
 
@@ -279,6 +290,27 @@ impl Generations {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
+
+    #[test]
+    fn verdict_on_a_victim_outlasts_a_lower_generation_and_a_change_of_victim() {
+        let dir = tempfile::tempdir().unwrap();
+        let records = Generations {
+            state_dir: dir.path().into(),
+            volume: 0,
+        };
+        records.record_peers(&[0], 20).unwrap();
+        records.record_arrival(25, false).unwrap();
+        records.record_discarded().unwrap();
+        assert!(records.of_peer(0).has_diverged_elsewhere(30));
+        // The survivor may have been the victim before, and must never be overwritten for that.
+        let survivor = records.arrival().unwrap();
+        assert_eq!(survivor.diverged_at, Some(20));
+        assert!(!records.of_peer(0).exceeds(survivor));
+
+        records.update_arrival(|it| it.is_older = true).unwrap();
+        records.record_arrival(16, false).unwrap();
+        assert!(records.arrival().unwrap().is_older);
+    }
 
     #[test]
     fn uncompared_arrival_outlasts_later_generations_and_peers_never_go_back() {

@@ -195,14 +195,18 @@ impl Exchange {
             if said.is_none() && self.wire.reaches(id) && self.begun.elapsed() < SOURCE_TIMEOUT {
                 return false;
             }
-            let Some(said) = said.or_else(|| login(evidence, source)) else {
-                return true;
-            };
-            // The survivor forgets where it has diverged once the resync has ended.
+            let said = said.or_else(|| login(evidence, source));
+            // Only here is a victim sure to be the target, and its survivor still knows where they have parted.
             if let Some(arrival) = evidence.arrival().filter(|it| it.is_discarded) {
-                let _ = records.update_arrival(|it| it.is_older |= said.of_peer.exceeds(arrival));
+                let parted = said.zip(arrival.diverged_at);
+                let is_older =
+                    parted.is_none_or(|(said, at)| said.of_peer.has_diverged_elsewhere(at));
+                let _ = records.update_arrival(|it| it.is_older |= is_older);
                 return true;
             }
+            let Some(said) = said else {
+                return true;
+            };
             let is_primary = role(source.peer_role) == Role::Primary;
             let lower = said
                 .arrival
