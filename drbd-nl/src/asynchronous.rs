@@ -46,6 +46,10 @@ impl Claim for Change {
             && self.kind != Kind::EndsHang
             && (is_dropped || are_steps)
     }
+
+    fn is_urgent(&self) -> bool {
+        self.kind == Kind::EndsHang
+    }
 }
 
 impl Pools {
@@ -78,7 +82,7 @@ static KERNEL: LazyLock<Arc<Pools>> = LazyLock::new(Pools::new);
 /// the next change of the same resource waits for that, on any handle. An operation that names only a minor counts for
 /// every resource. So a call can be repeated at once: it ends as if the first had run either completely or not at all.
 /// The operations that end a hang, such as
-/// [`Operation::DetachFailingIo`], do not wait.
+/// [`Operation::DetachFailingIo`], do not wait, and have workers of their own.
 ///
 /// The process runs at most 2 queries and 64 changes at once, including dropped ones. The time that a call waits for
 /// its turn is part of its timeout. A runtime that is dropped waits for the requests that are still in the kernel.

@@ -39,9 +39,11 @@ static OTHERS: LazyLock<Workers> = LazyLock::new(|| Workers::new(128));
 /// | `freeze` | it ends as at its deadline: the container may stay frozen |
 /// | any other change, and a query | it runs to its end or its deadline |
 ///
-/// The changes of a container run one after the other, on all handles, and so do dropped ones. Only `stop` and
-/// `ensure_destroyed` do not wait for a shutdown. So a call can be repeated at once, and finds the first one's work
-/// either complete or undone. If it is complete, `create` and `start` report
+/// The changes of a container run in the order of their calls, on all handles, and so do dropped ones. There are two
+/// exceptions: `stop` and `unfreeze` wait only for dropped changes and have workers of their own, and neither they nor
+/// `ensure_destroyed` wait for a shutdown or reboot. So a call can be repeated at once, and finds the first one's work
+/// either complete or undone.
+/// If it is complete, `create` and `start` report
 /// [`ErrorKind::AlreadyDefined`] and [`ErrorKind::AlreadyRunning`] as usual, and the `ensure` calls return `false`.
 ///
 /// The process runs at most 64 changes, 48 `attach_run` and 128 other calls at once, including dropped ones. The time that a call waits
@@ -82,8 +84,11 @@ macro_rules! async_forms {
 
 enum Queue {
     Change,
+    /// It waits for the container's init, which may never react.
     Halt,
-    Kill,
+    /// It may be what another change waits for.
+    Urgent,
+    Destroy,
     /// With the directory of the clone.
     Clone(PathBuf),
     Command,
@@ -94,10 +99,11 @@ enum Queue {
 struct Change(PathBuf, Queue);
 
 impl Claim for Change {
-    fn waits_for(&self, earlier: &Self, _: bool) -> bool {
+    fn waits_for(&self, earlier: &Self, is_dropped: bool) -> bool {
         let is_same = self.0 == earlier.0;
         match (&self.1, &earlier.1) {
-            (Queue::Kill, Queue::Halt) => false,
+            (Queue::Urgent | Queue::Destroy, Queue::Halt) => false,
+            (Queue::Urgent, _) => is_same && is_dropped,
             (Queue::Clone(own), Queue::Clone(other)) => {
                 own == other || *own == earlier.0 || *other == self.0
             }
@@ -105,6 +111,10 @@ impl Claim for Change {
             (_, Queue::Clone(other)) => is_same || *other == self.0,
             _ => is_same,
         }
+    }
+
+    fn is_urgent(&self) -> bool {
+        matches!(self.1, Queue::Urgent)
     }
 }
 
@@ -161,10 +171,10 @@ impl AsyncContainer {
     async_forms! {
         Change start(options: &StartOptions) -> Outcome;
         Halt shutdown() -> Outcome;
-        Kill stop() -> Outcome;
-        Change reboot() -> Outcome;
+        Urgent stop() -> Outcome;
+        Halt reboot() -> Outcome;
         Change freeze() -> Outcome;
-        Change unfreeze() -> Outcome;
+        Urgent unfreeze() -> Outcome;
         Change snapshot(options: &SnapshotOptions) -> Outcome<Snapshot>;
         Change restore_snapshot(snapshot: &str, options: &RestoreOptions) -> Outcome;
         Change destroy_snapshot(snapshot: &str) -> Outcome;
@@ -188,10 +198,8 @@ impl AsyncContainer {
         options: &CloneOptions,
         deadline: Duration,
     ) -> Result<Outcome<Self>> {
-        let (options, queue) = (
-            options.clone(),
-            Queue::Clone(self.lxcpath.container_dir(&name)),
-        );
+        let lxcpath = options.lxcpath.as_ref().unwrap_or(&self.lxcpath);
+        let (options, queue) = (options.clone(), Queue::Clone(lxcpath.container_dir(&name)));
         let work = move |original: Container, left| original.clone_to(name, &options, left);
         let cloned = self.on_container(queue, "clone", deadline, work);
         Ok((cloned.await?).map(|clone| Self::new(clone.lxcpath(), clone.name().clone())))
@@ -204,7 +212,8 @@ impl AsyncContainer {
     /// As that.
     pub async fn ensure_destroyed(&self, deadline: Duration) -> Result<bool> {
         let work = |it: Self, left| Container::ensure_destroyed(&it.lxcpath, &it.name, left);
-        self.on_worker(Queue::Kill, "destroy", deadline, work).await
+        self.on_worker(Queue::Destroy, "destroy", deadline, work)
+            .await
     }
 
     /// Makes any other change, such as [`Container::rename`]. `work` gets what is left of the deadline.

@@ -270,6 +270,11 @@ async fn inner_changes_of_one_container_run_one_after_the_other() {
     web.ensure_running(&options, LONG).await.unwrap();
     drop(timeout(Duration::from_millis(500), web.ensure_stopped(LONG)).await);
     assert!(web.ensure_running(&options, LONG).await.unwrap());
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let hung = web.change(LONG, move |_, _| Ok(released.recv()));
+    let stop = async { (web.stop(LONG).await, drop(release)).0 };
+    assert!(tokio::try_join!(hung, stop).unwrap().1.is_done());
+    assert!(web.ensure_running(&options, LONG).await.unwrap());
     drop(timeout(Duration::from_millis(100), web.ensure_stopped(LONG)).await);
     assert!(web.ensure_destroyed(LONG).await.unwrap());
 }

@@ -13,6 +13,11 @@ const LEAST_TO_START: Duration = Duration::from_secs(1);
 pub trait Claim {
     /// Whether this call must wait for the end of an `earlier` one, whose future may have been dropped.
     fn waits_for(&self, earlier: &Self, is_dropped: bool) -> bool;
+
+    /// Whether it may be what ends the hang of others. Such calls have as many workers again.
+    fn is_urgent(&self) -> bool {
+        false
+    }
 }
 
 /// For calls that wait for no other.
@@ -25,7 +30,8 @@ impl Claim for () {
 /// A limit on the calls that run at once, and their order.
 #[derive(Debug)]
 pub struct Workers<C = ()> {
-    permits: Arc<Semaphore>,
+    /// For the usual calls, and for the urgent ones.
+    permits: [Arc<Semaphore>; 2],
     calls: Mutex<Vec<(C, Arc<Call>)>>,
 }
 
@@ -59,7 +65,7 @@ impl<C: Claim> Workers<C> {
     #[must_use]
     pub fn new(limit: usize) -> Self {
         Self {
-            permits: Arc::new(Semaphore::new(limit)),
+            permits: [limit; 2].map(|limit| Arc::new(Semaphore::new(limit))),
             calls: Mutex::default(),
         }
     }
@@ -86,9 +92,13 @@ impl<C: Claim> Workers<C> {
             is_dropped: false.into(),
         });
         let awaited = Awaited(Arc::clone(&call));
+        let permits = Arc::clone(&self.permits[usize::from(claim.is_urgent())]);
+        self.calls().push((claim, Arc::clone(&call)));
         let turn = async {
-            self.await_earlier_calls(claim, &awaited.0).await;
-            Arc::clone(&self.permits).acquire_owned().await
+            while let Some(mut ended) = self.earlier_call_that_delays(&call) {
+                let _ = ended.changed().await;
+            }
+            permits.acquire_owned().await
         };
         let permit = within(timeout, turn).await?.ok()?;
         let mut task = tokio::task::spawn_blocking(move || {
@@ -113,23 +123,16 @@ impl<C: Claim> Workers<C> {
         (self.calls().iter()).any(|(_, call)| call.is_dropped.load(SeqCst))
     }
 
-    /// Returns with `call` in the list.
-    async fn await_earlier_calls(&self, claim: C, call: &Arc<Call>) {
-        loop {
-            let mut ended = {
-                let mut calls = self.calls();
-                let mut earlier = calls.iter();
-                match earlier.find(|(other, it)| claim.waits_for(other, it.is_dropped.load(SeqCst)))
-                {
-                    Some((_, earlier)) => earlier.ended.clone(),
-                    None => return calls.push((claim, Arc::clone(call))),
-                }
-            };
-            let _ = ended.changed().await;
-        }
+    fn earlier_call_that_delays(&self, call: &Arc<Call>) -> Option<watch::Receiver<()>> {
+        let calls = self.calls();
+        let position = calls.iter().position(|(_, it)| Arc::ptr_eq(it, call))?;
+        let ((claim, _), earlier) = calls[..=position].split_last()?;
+        let delays =
+            |(other, it): &&(C, Arc<Call>)| claim.waits_for(other, it.is_dropped.load(SeqCst));
+        Some(earlier.iter().rfind(delays)?.1.ended.clone())
     }
 
-    /// Those that have not ended.
+    /// Those that have not ended, in the order of their arrival.
     fn calls(&self) -> MutexGuard<'_, Vec<(C, Arc<Call>)>> {
         let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
         calls.retain(|(_, call)| call.ended.has_changed().is_ok());
@@ -196,6 +199,41 @@ mod tests {
             workers.run(Object(2), Duration::MAX, |_| ()).await,
             Some(())
         );
+    }
+
+    struct Turn(bool);
+
+    impl Claim for Turn {
+        fn waits_for(&self, _: &Self, _: bool) -> bool {
+            !self.0
+        }
+
+        fn is_urgent(&self) -> bool {
+            self.0
+        }
+    }
+
+    #[tokio::test]
+    async fn calls_run_in_their_order_and_an_urgent_one_gets_past_them() {
+        let (workers, order) = (Arc::new(Workers::new(1)), Arc::new(Mutex::new(Vec::new())));
+        let (release, released) = mpsc::channel::<()>();
+        let mut tasks = tokio::task::JoinSet::new();
+        let mut released = Some(released);
+        for number in 0..20 {
+            let (workers, order, released) =
+                (Arc::clone(&workers), Arc::clone(&order), released.take());
+            let work = move |_| {
+                released.map(|it| it.recv());
+                order.lock().expect("no panic").push(number);
+            };
+            tasks.spawn(async move { workers.run(Turn(false), Duration::MAX, work).await });
+            tokio::task::yield_now().await;
+        }
+        workers
+            .run(Turn(true), Duration::MAX, |_| drop(release))
+            .await;
+        tasks.join_all().await;
+        assert_eq!(*order.lock().expect("no panic"), Vec::from_iter(0..20));
     }
 
     #[test]
