@@ -75,7 +75,7 @@ where
             })
         };
         for _ in 0..if benches::once() { 1 } else { samples } {
-            let mut results = versus.ours(|| runtime.block_on(tasks()));
+            let mut results = runtime.block_on(versus.ours_async(tasks()));
             results.extend(versus.theirs(threads));
             if let Some(error) = results.into_iter().find_map(|it| it.err()) {
                 return Err(format!("{name}: {error}").into());

@@ -32,6 +32,13 @@ impl Versus {
         timed(&mut self.samples[0], call)
     }
 
+    /// Takes a sample of our call from within a runtime, which a program enters only once.
+    pub async fn ours_async<T>(&mut self, call: impl Future<Output = T>) -> T {
+        let (begun, result) = (Instant::now(), call.await);
+        self.samples[0].push(begun.elapsed().as_secs_f64() * 1e3);
+        result
+    }
+
     /// Takes a sample of the tool.
     pub fn theirs<T>(&mut self, call: impl FnOnce() -> T) -> T {
         timed(&mut self.samples[1], call)
