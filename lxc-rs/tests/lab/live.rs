@@ -477,7 +477,7 @@ fn inner_attach_applies_namespace_user_environment_and_capability_options() {
     // A command that continues to run, with descriptors of the caller.
     let (mut reader, writer) = std::io::pipe().unwrap();
     let null = || std::os::fd::OwnedFd::from(fs::File::open("/dev/null").unwrap());
-    let script = "trap 'echo heard; exit 5' HUP; echo ready; sleep 100000 >/dev/null & wait";
+    let script = "trap 'echo heard; exit 5' HUP; sleep 100000 >/dev/null & echo ready; wait";
     let child = m2
         .attach_spawn(
             &AttachCommand::shell(script),
@@ -492,7 +492,7 @@ fn inner_attach_applies_namespace_user_environment_and_capability_options() {
     assert_eq!(child.wait(Duration::ZERO).unwrap(), None);
     child.signal(Signal::SIGHUP as u8).unwrap();
     assert_eq!(child.wait(LONG).unwrap().unwrap().code(), Some(5));
-    assert_eq!(kind(child.signal(9)), ErrorKind::NotRunning);
+    assert_eq!(kind(child.signal(1)), ErrorKind::NotRunning);
     let mut rest = String::new();
     reader.read_to_string(&mut rest).unwrap();
     assert_eq!(rest, "heard\n");
