@@ -365,6 +365,8 @@ impl Machine {
         word("init=/agent".into());
         // For the time line.
         word("printk.time=1".into());
+        // Tests read the kernel's log, whose default of 16 KiB wraps after a few reconnects.
+        word("log_buf_len=256K".into());
         // 256 pairs of old terminals, and a measurement for delays that no driver here has, take as long as the rest.
         word("pty.legacy_count=0".into());
         word("lpj=20000000".into());
