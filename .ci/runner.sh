@@ -85,6 +85,15 @@ summarize_times() {
         awk '++shown[$3] <= 12' | sort -s -k3,3
 }
 
+# Where the tests of this run have failed, for a log of which only the end is kept.
+summarize_failures() {
+    local places
+    [ -d "$target/nextest" ] || return 0
+    places=$(find "$target/nextest" -name junit.xml -newer "$scratch/begun" -exec \
+        grep -hoE '[^ >"]+\.txt:[0-9]+: [^<]{1,300}|panicked at [^ "<]+[0-9]' {} + | sort -u | head)
+    [ -z "$places" ] || printf '\n==> failed at\n%s\n' "$places"
+}
+
 # summarize_parts [BUDGET]: fails if a part failed, or if all were skipped.
 summarize_parts() {
     printf '\n==> parts, in seconds; some ran in parallel\n%6s %6s\n' wall CPU
