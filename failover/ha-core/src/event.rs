@@ -379,8 +379,9 @@ impl Syncing {
             return None;
         }
         self.total.push((at, left_kib));
+        // A smaller remainder belongs to an earlier resync.
         self.total
-            .retain(|(then, _)| at.saturating_sub(*then) <= Self::WINDOW);
+            .retain(|(then, was)| at.saturating_sub(*then) <= Self::WINDOW && *was >= left_kib);
         let kib_per_s = self
             .total
             .first()
@@ -457,5 +458,16 @@ mod tests {
             panic!("no news")
         };
         assert_eq!((kib_per_s, eta_s), (Some(1000), Some(3)));
+    }
+
+    #[test]
+    fn rate_of_a_full_resync_ignores_the_partial_one_before_it() {
+        let mut syncing = Syncing::new();
+        let samples = [(0, 500), (1, 0), (2, 9000), (3, 8000)];
+        let events = samples.map(|(at, left)| syncing.shows(Duration::from_secs(at), left, true));
+        let Some(EventKind::Syncing { kib_per_s, .. }) = events[3] else {
+            panic!("no news")
+        };
+        assert_eq!(kib_per_s, Some(1000));
     }
 }
