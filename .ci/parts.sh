@@ -14,8 +14,8 @@ define docs        all    optimized docs
 define features    all    features
 
 #           name      budget (s), command
-define_deep long-tests  1800 long_tests
-define_deep agent-scenarios 3600 agent_scenarios
+define_deep long-tests  3600 long_tests
+define_deep agent-scenarios 5400 agent_scenarios
 define_deep rare-features 600 rare_features
 define_deep book         600 book
 define_deep histories   1800 histories
