@@ -44,10 +44,17 @@ impl Operation<'_> {
     /// Protects the former active node's blocks, if its verify was interrupted and this node has rebooted since. The
     /// marks of the differences may then survive only there, and the next resync would copy those blocks from here.
     pub(super) fn suspect_forgotten_differences(&self) {
-        let verify = CheckRecord::read(&self.resource.mount, CheckKind::Verify);
-        if verify.checkpoint.is_some_and(|it| it.predates_this_boot()) && !self.was_active() {
+        let blocks = match CheckRecord::try_read(&self.resource.mount, CheckKind::Verify) {
             // No difference is known, so a scrub that finds no damage lifts the verdict.
-            let blocks = Some(Affected::default());
+            Ok(CheckRecord {
+                checkpoint: Some(checkpoint),
+                ..
+            }) if checkpoint.predates_this_boot() => Some(Affected::default()),
+            Ok(_) => return,
+            // An unreadable record may have named any blocks.
+            Err(_) => None,
+        };
+        if !self.was_active() {
             let _ = self
                 .node
                 .record_damage(&Damage::new(DamageReason::TookOver, blocks));
