@@ -93,7 +93,7 @@ table! {
         WIPED_LEDGER = "ledger.json.wiped", Some(FORMAT_VERSION), "the ledger from before `wipe-metadata`",
             "until the next wipe", "it is never read";
         JOURNAL = "journal.jsonl", None, "the operation journal",
-            "rotated at 4 MiB, with three older files", "`status` reports damaged lines, and the others count";
+            "rotated at 4 MiB, with three older files", "damaged lines are skipped; plans warn of those that are not cut short";
         CHECK_JOURNAL = "checks", None, "the journal of integrity commands",
             "rotated like the operation journal", "damaged lines are skipped";
         LOCK = "lock", None, "the lock, and the name of its holder",
