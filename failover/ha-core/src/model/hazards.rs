@@ -169,7 +169,10 @@ impl Facts {
                 " (a verify has not judged the differences yet)"
             }
             Some(DamageReason::TookOver) => {
-                " (it differed from the active one before the takeover)"
+                " (it differed from the active one before the takeover, or the record of the last verify is unreadable)"
+            }
+            Some(DamageReason::TakeoverUnfinished) => {
+                " (its takeover ended before it could read the record of the last verify)"
             }
             _ => "",
         };

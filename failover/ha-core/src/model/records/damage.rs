@@ -29,6 +29,8 @@ pub enum DamageReason {
     VerifyUnfinished,
     /// The node has taken over with a replica that differed from the active one.
     TookOver,
+    /// The node was promoted without its peer, and has not read the store's record of the last verify yet.
+    TakeoverUnfinished,
     /// The reason is unknown: the verdict's file is unreadable, or another release of this program
     /// wrote it.
     #[serde(other)]

@@ -9,11 +9,33 @@ use crate::state::checks::{CheckRecord, CheckResult};
 use ha_core::model::facts::{Drbd, Role};
 use ha_core::model::records::checks::{Affected, CheckKind};
 use ha_core::model::records::damage::{Damage, DamageReason};
+use ha_core::model::records::guards::GuardEvent;
 
 /// A reconnect can end without a resync, or stall in its handshake.
 const ATTEMPTS: u32 = 3;
 
 impl Operation<'_> {
+    /// Protects the former active node's blocks from a promotion without it until the store is mounted. Only the store shows
+    /// whether a verify has found differences that this node has marked, or may have forgotten because it `is_declared`.
+    pub(super) fn suspect_until_mounted(&self, seen: &Drbd, is_declared: bool) {
+        let ledger = self.records.ledger().ok();
+        let differs = ledger.is_some_and(|it| seen.differed(&it, &self.node.name).is_some());
+        if (differs || is_declared) && !self.was_active() && self.records.damage().is_none() {
+            // Without a known difference, a scrub that finds no damage lifts the verdict.
+            let blocks = (!differs).then(Affected::default);
+            let verdict = Damage::new(DamageReason::TakeoverUnfinished, blocks);
+            let _ = self.node.record_damage(&verdict);
+        }
+    }
+
+    /// Lifts the verdict of [`Self::suspect_until_mounted`], unless the store's record has replaced it.
+    pub(super) fn lift_provisional_verdict(&self) {
+        if (self.records.damage()).is_some_and(|it| it.reason == DamageReason::TakeoverUnfinished) {
+            // If it stays, `status` reports it.
+            let _ = self.node.update_guards(GuardEvent::DamageRefuted);
+        }
+    }
+
     /// Protects the former active node's blocks, if a verify there found this replica to differ and left it so.
     pub(super) fn suspect_damage(&self, marked_kib: u64) {
         let record = CheckRecord::try_read(&self.resource.mount, CheckKind::Verify);

@@ -148,7 +148,9 @@ impl Operation<'_> {
                 ledger.unclaimed_generation |= looks_ahead_afterwards;
             })?;
         }
-        if matches!(action, Action::DeclareDataCurrent { .. }) {
+        let is_declared = matches!(action, Action::DeclareDataCurrent { .. });
+        self.suspect_until_mounted(&seen, is_declared);
+        if is_declared {
             self.forget_data_was_current()?;
             // A refused resync has outdated the disk, and has taken the generations that it had in common with the peer.
             let has_refused = seen.all_disks(Disk::Outdated) && self.node.diverged().is_some();

@@ -113,6 +113,7 @@ impl Operation<'_> {
             } else if !seen.connected() {
                 self.suspect_forgotten_differences();
             }
+            self.lift_provisional_verdict();
         }
         Ok(match mounted.outcome {
             node_ops::Outcome::AlreadyThere => Done::already(),
