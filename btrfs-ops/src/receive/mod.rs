@@ -42,6 +42,8 @@ pub struct ReceiveOptions {
     name: Option<OsString>,
     rules: Rules,
     resume: bool,
+    is_intermediate: bool,
+    onto: Option<SubvolId>,
     progress: Progress,
 }
 
@@ -75,6 +77,20 @@ impl ReceiveOptions {
     /// continues an existing one: see [`receive`], "Resuming".
     pub fn resume(mut self) -> Self {
         self.resume = true;
+        self
+    }
+
+    /// Makes a result that serves only as the parent for [`onto`](Self::onto), and is then deleted. It stays writable,
+    /// gets no received UUID, and may be incomplete after a crash. That saves three of a stream's four commits.
+    pub fn intermediate(mut self) -> Self {
+        self.is_intermediate = true;
+        self
+    }
+
+    /// Applies an incremental stream to this [intermediate](Self::intermediate) result, instead of searching its parent
+    /// by UUID. The caller vouches that it is that parent, and unchanged.
+    pub fn onto(mut self, parent: SubvolId) -> Self {
+        self.onto = Some(parent);
         self
     }
 
@@ -264,8 +280,10 @@ fn receive_all(
         }
     }
     received.bytes = Bytes(reader.position());
-    // The last names.
-    sync(into).map_err(Error::after_change)?;
+    if !options.is_intermediate {
+        // The last names.
+        sync(into).map_err(Error::after_change)?;
+    }
     Ok(received)
 }
 
@@ -339,6 +357,9 @@ struct Session<'i> {
     /// The existing partial result, until its last command is reached.
     there: Option<State>,
     resumed_after: u64,
+    is_intermediate: bool,
+    /// The parent that the caller has named, with the UUID by which the stream means it.
+    onto: Option<(Uuid, SubvolId)>,
 }
 
 impl<'i> Session<'i> {
@@ -372,9 +393,13 @@ impl<'i> Session<'i> {
             Err(errno) => return Err(Error::os(OP, shown(), errno)),
         }
         let partial = partial_name(origin);
-        let parent = match base {
-            None => None,
-            Some((uuid, transid)) => Some(find_parent(into, uuid, transid, &shown)?),
+        let parent = match (base, options.onto) {
+            (None, _) => None,
+            (Some(_), Some(id)) => {
+                let parent = Subvolume::from_fd(open_root(into, id)?)?;
+                Some((ReceivedOnto { id, exact: true }, parent))
+            }
+            (Some((uuid, transid)), None) => Some(find_parent(into, uuid, transid, &shown)?),
         };
         let left = left_over(into, &partial)?;
         let there = match &left {
@@ -423,6 +448,8 @@ impl<'i> Session<'i> {
             },
             there,
             resumed_after: there.map_or(0, |state| state.commands),
+            is_intermediate: options.is_intermediate,
+            onto: base.and_then(|(uuid, _)| uuid).zip(options.onto),
         })
     }
 
@@ -465,8 +492,11 @@ impl<'i> Session<'i> {
     }
 
     fn do_it(&mut self, command: &Command<'_>) -> Result<()> {
-        let into = self.into;
+        let (into, onto) = (self.into, self.onto);
         let mut find = |uuid: Uuid| {
+            if let Some((_, id)) = onto.filter(|(parent, _)| *parent == uuid) {
+                return open_root(into, id);
+            }
             let none = || {
                 let text = format!("content is shared with {uuid}, which is not here");
                 Error::message(ErrorKind::MissingParent, OP, target(into), text)
@@ -494,6 +524,7 @@ impl<'i> Session<'i> {
             parent,
             target,
             there,
+            is_intermediate,
             ..
         } = self;
         let fail = |error: Error| {
@@ -528,15 +559,17 @@ impl<'i> Session<'i> {
                 Ok(()) | Err(Errno::ENODATA) => {}
                 Err(errno) => return Err(Error::os(OP, target_in(into, &partial), errno)),
             }
-            sync(&root)?;
-            let uuid = origin.map_or([0; 16], |uuid| *uuid.as_bytes());
-            let answer = uapi::set_received(root.as_fd(), uuid, stransid.0);
-            Request::SetReceived.change(into, || target_in(into, &partial), answer)?;
             let subvolume = Subvolume::from_fd(
                 root.try_clone()
                     .map_err(|error| Error::io(OP, target_in(into, &partial), error))?,
             )?;
-            subvolume.make_read_only()?;
+            if !is_intermediate {
+                sync(&root)?;
+                let uuid = origin.map_or([0; 16], |uuid| *uuid.as_bytes());
+                let answer = uapi::set_received(root.as_fd(), uuid, stransid.0);
+                Request::SetReceived.change(into, || target_in(into, &partial), answer)?;
+                subvolume.make_read_only()?;
+            }
             let flags = RenameFlags::RENAME_NOREPLACE;
             renameat2(into, partial.as_os_str(), into, name.as_os_str(), flags)
                 .map_err(|errno| Error::os(OP, target_in(into, &name), errno))?;
