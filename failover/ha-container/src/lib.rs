@@ -6,6 +6,7 @@ pub mod create;
 mod error;
 pub mod export;
 pub mod exposure;
+pub mod id_range;
 pub mod identity;
 pub mod import;
 pub mod migration;

@@ -15,6 +15,11 @@ use crate::walk::{Cursor, Entry, Flow, Step, identity};
 
 /// Adapts a [`copy`]. `()` changes nothing.
 pub trait Destination {
+    /// Whether the directory `source` is copied.
+    fn takes_dir(&mut self, _source: Entry<'_>) -> bool {
+        true
+    }
+
     /// Creates the copy of the directory `source` in `parent`.
     fn create_dir(&mut self, source: Entry<'_>, parent: &Dir) -> Result<()> {
         parent.create_dir(source.name, 0o700).map(drop)
@@ -63,6 +68,7 @@ pub fn copy(from: &Dir, to: &Dir, destination: &mut dyn Destination) -> Result<C
         Step::Enter if identity(entry.inode.metadata()) == identity(top.metadata()) => {
             Ok(Flow::Skip)
         }
+        Step::Enter if !copier.destination.takes_dir(entry) => Ok(Flow::Skip),
         _ => copier.entry(entry).map(|()| Flow::Continue),
     })?;
     copier.finish_dir(&source, &top, Path::new(""))?;

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use bounded_read::Limit;
+use ha_container::id_range;
 use ha_failover::{Code, Finding, Result};
 use lxc_rs::{ConfigFile, LxcPath};
 
@@ -12,9 +12,6 @@ use crate::model::blueprint::{ContainerNetwork, ContainerSource, CreateContainer
 
 const COMMON: &str = "/usr/share/lxc/config/common.conf";
 const USERNS: &str = "/usr/share/lxc/config/userns.conf";
-const ID_COUNT: u32 = 65_536;
-/// Used where nothing restricts root to the ranges in /etc/subuid.
-const DEFAULT_FIRST_ID: u32 = 1_000_000;
 /// Keys that are not taken from the host's defaults or from a template.
 const REPLACED: [&str; 3] = ["lxc.net", "lxc.idmap", "lxc.start.auto"];
 
@@ -55,10 +52,9 @@ pub(super) fn generate(new: &CreateContainer, written: ConfigFile) -> Result<Con
         config.append("lxc.pty.max", "1024");
     }
     if new.unprivileged {
-        let (user, group) = first_ids().ok_or_else(|| failed("root has no subordinate IDs"))?;
+        let ids = id_range::first_ids().ok_or_else(|| failed("root has no subordinate IDs"))?;
         include(&mut config, USERNS);
-        config.append("lxc.idmap", format!("u 0 {user} {ID_COUNT}"));
-        config.append("lxc.idmap", format!("g 0 {group} {ID_COUNT}"));
+        id_range::map_to(&mut config, ids);
     }
     match &new.network {
         Some(network) => add_network(&mut config, network),
@@ -169,29 +165,6 @@ fn ineffective_limits(text: &str) -> Vec<Finding> {
         )
     };
     ignored.map(|item| warning(item.key)).collect()
-}
-
-/// The first user and group ID that root may map.
-pub(super) fn first_ids() -> Option<(u32, u32)> {
-    let first = |kind: char| {
-        let table = bounded_read::read_to_string(format!("/etc/sub{kind}id"), Limit::CONFIG)
-            .unwrap_or_default();
-        let enforced = Path::new(&format!("/usr/bin/new{kind}idmap")).exists();
-        table
-            .lines()
-            .find_map(root_range)
-            .or((!enforced).then_some(DEFAULT_FIRST_ID))
-    };
-    first('u').zip(first('g'))
-}
-
-fn root_range(line: &str) -> Option<u32> {
-    match line.trim().split(':').collect::<Vec<_>>()[..] {
-        ["root" | "0", first, count] if count.parse().is_ok_and(|count: u32| count >= ID_COUNT) => {
-            first.parse().ok().filter(|first| *first > 0)
-        }
-        _ => None,
-    }
 }
 
 #[cfg(test)]
