@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::error::Result;
 use crate::event::Observer;
 use crate::repository::{Listing, Repository};
-use crate::restore::{Description, RestoreReport, RestoreSource};
+use crate::restore::{Description, RestoreReport, RestoreSource, fetched};
 use crate::restore_test::{TestOptions, TestReport};
 use crate::status::StatusReport;
 use crate::target::Target;
@@ -28,6 +28,7 @@ use crate::target::Target;
 pub struct Backups {
     target: Target,
     selection: Vec<String>,
+    snapshots: Option<PathBuf>,
 }
 
 impl Backups {
@@ -37,6 +38,7 @@ impl Backups {
         Self {
             target,
             selection: Vec::new(),
+            snapshots: None,
         }
     }
 
@@ -44,6 +46,14 @@ impl Backups {
     #[must_use]
     pub fn select(mut self, containers: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.selection = containers.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Names the repository from which the backups were sent. A restore takes a snapshot from there if it
+    /// can, which needs neither a download nor room for a second copy.
+    #[must_use]
+    pub fn sent_from(mut self, repository: impl Into<PathBuf>) -> Self {
+        self.snapshots = Some(repository.into());
         self
     }
 
@@ -77,7 +87,28 @@ impl Backups {
         name: &str,
         observer: &mut dyn Observer,
     ) -> Result<RestoreReport> {
-        self.repository().restore(source, lxcpath, name, observer)
+        self.with_nearest(source, None, |repository, source| {
+            repository.restore(source, lxcpath, name, observer)
+        })
+    }
+
+    /// Brings one file or directory back into the container, which may run. `path` is absolute, as the container sees it,
+    /// and may be in its mounted data. What is in the way is kept as `NAME-replaced-TIME`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Repository::restore`]; `NoSnapshot` if the backup lacks the path; `Busy` if it is or contains a mount
+    /// point of a running container.
+    pub fn restore_path(
+        &self,
+        source: RestoreSource<'_>,
+        lxcpath: impl AsRef<Path>,
+        path: impl AsRef<Path>,
+        observer: &mut dyn Observer,
+    ) -> Result<RestoreReport> {
+        self.with_nearest(source, None, |repository, source| {
+            repository.restore_path(source, (lxcpath.as_ref(), path.as_ref()), observer)
+        })
     }
 
     /// Restores a backup under its own name. A stopped container of that name is kept as `NAME-replaced-TIME`, and
@@ -92,8 +123,50 @@ impl Backups {
         lxcpath: impl AsRef<Path>,
         observer: &mut dyn Observer,
     ) -> Result<RestoreReport> {
-        self.repository()
-            .replace(source, lxcpath.as_ref(), observer)
+        let lxcpath = lxcpath.as_ref();
+        let download = fetched::directory(lxcpath, source.container());
+        let replaced = self.with_nearest(source, Some(&download), |repository, source| {
+            repository.replace(source, lxcpath, observer)
+        });
+        if download.exists() {
+            // A later snapshot run deletes what stays.
+            let _ = fetched::discard(lxcpath, source.container());
+        }
+        replaced
+    }
+
+    /// Downloads what [`replace`](Self::replace) will need, while the container may still run. An unused download is
+    /// deleted by a snapshot or restore after an hour.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Repository::restore`].
+    pub fn fetch(
+        &self,
+        source: RestoreSource<'_>,
+        lxcpath: impl AsRef<Path>,
+        observer: &mut dyn Observer,
+    ) -> Result<()> {
+        let (target, near) = (
+            self.repository(),
+            self.snapshots.as_ref().map(Repository::new),
+        );
+        match near.and_then(|it| it.has_copy(source, &target)) {
+            Some(_) => Ok(()),
+            None => target.fetch(source, lxcpath.as_ref(), observer),
+        }
+    }
+
+    /// Checks all stream files, and records the damaged ones on the target. Backups that need such a file then count as
+    /// damaged, until a send has replaced it.
+    ///
+    /// A remote host computes the checksums if the target is [cached](Target::cached_in). Other files are read.
+    ///
+    /// # Errors
+    ///
+    /// `Damaged` if a file is; otherwise as for [`list`](Self::list).
+    pub fn check_streams(&self) -> Result<()> {
+        self.repository().check_streams()
     }
 
     /// Describes the backup that a restore would use for each selected container. Without a selection, removed
@@ -103,21 +176,45 @@ impl Backups {
     ///
     /// `NoRepository`, `NoSnapshot` or `Damaged` if one of them has no usable backup.
     pub fn describe(&self, snapshot: Option<&str>) -> Result<Vec<Description>> {
+        let all = self.describe_each(snapshot)?;
+        all.into_iter().map(|(_, found)| found).collect()
+    }
+
+    /// Like [`describe`](Self::describe), with a result for each container. With a `snapshot`, it also has the containers
+    /// that existed then and were removed later.
+    ///
+    /// # Errors
+    ///
+    /// If the target cannot be listed.
+    pub fn describe_each(
+        &self,
+        snapshot: Option<&str>,
+    ) -> Result<Vec<(String, Result<Description>)>> {
         let repository = self.repository();
-        let names = match self.selection.is_empty() {
-            true => repository.current_containers()?,
-            false => self.selection.clone(),
+        let describe = |name: &str| repository.describe(RestoreSource::new(name, snapshot));
+        let (current, candidates) = match self.selection.is_empty() {
+            true => (repository.current_containers()?, repository.containers()?),
+            false => (self.selection.clone(), self.selection.clone()),
         };
-        let describe = |name: &String| repository.describe(RestoreSource::new(name, snapshot));
-        let mut all: Vec<_> = names.iter().map(describe).collect::<Result<_>>()?;
-        let mounts = all.iter().flat_map(|it| {
+        let mut all = Vec::new();
+        for name in candidates {
+            let is_current = current.contains(&name);
+            match (is_current || snapshot.is_some()).then(|| describe(&name)) {
+                Some(Err(error)) if error.is_stall() => return Err(error),
+                Some(found) if is_current || found.is_ok() => all.push((name, found)),
+                _ => {}
+            }
+        }
+        let found = all.iter().filter_map(|(_, found)| found.as_ref().ok());
+        let mounts = found.flat_map(|it| {
             it.mounts
                 .iter()
                 .map(|path| (path.clone(), it.container.clone()))
         });
         for (outer, container) in Vec::from_iter(mounts) {
             let is_inside = |path: &PathBuf| path.starts_with(&outer) && *path != outer;
-            let inner = all.iter_mut().filter(|it| it.mounts.iter().any(is_inside));
+            let found = all.iter_mut().filter_map(|(_, found)| found.as_mut().ok());
+            let inner = found.filter(|it| it.mounts.iter().any(is_inside));
             inner.for_each(|it| it.needs.push(container.clone()));
         }
         Ok(all)
@@ -146,6 +243,23 @@ impl Backups {
         observer: &mut dyn Observer,
     ) -> Result<TestReport> {
         self.repository().test_restore(lxcpath, options, observer)
+    }
+
+    /// Calls `restore` with the first that has the snapshot: the sender's repository, the `download`, or the target.
+    fn with_nearest(
+        &self,
+        source: RestoreSource<'_>,
+        download: Option<&PathBuf>,
+        restore: impl FnOnce(&Repository, RestoreSource<'_>) -> Result<RestoreReport>,
+    ) -> Result<RestoreReport> {
+        let target = self.repository();
+        let mut near = self.snapshots.iter().chain(download).map(Repository::new);
+        match near.find_map(|it| Some((it.has_copy(source, &target)?, it))) {
+            Some((name, copy)) => {
+                restore(&copy, RestoreSource::new(source.container(), Some(&name)))
+            }
+            None => restore(&target, source),
+        }
     }
 
     fn repository(&self) -> Repository {

@@ -1,10 +1,11 @@
 //! Reads the snapshots and stream files of one container.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
 
+use bounded_read::Limit;
 use btrfs_ops::stream::{Command as Item, Reader};
 use btrfs_ops::{Generation, Subvolume, SubvolumeInfo, Uuid, is_subvolume};
 use jiff::Timestamp;
@@ -13,10 +14,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{At, Context, Error, Result, error};
 use crate::layout::{
-    CONFIG_LIMIT, REMOVED, STREAM, config_path, is_component_name, is_in_future, parse_part_name,
-    part_name, snapshot_time,
+    CONFIG_LIMIT, REMOVED, STREAM, TEST_RECORD, config_path, is_component_name, is_in_future,
+    parse_part_name, part_name, snapshot_time,
 };
 use crate::manifest::Manifest;
+use crate::test_record::TestRecord;
 
 /// A snapshot in a repository.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -35,7 +37,7 @@ pub struct Entry {
     /// Descriptions of missing or unreadable parts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damage: Vec<String>,
-    /// The container was removed after this snapshot, as recorded by a send.
+    /// It is the last of its container, which was then removed, or replaced by another of its name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
     /// Descriptions of the container's data that the snapshot does not include.
@@ -49,6 +51,9 @@ pub struct Entry {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "schema", schemars(with = "Vec<String>"))]
     pub stores: Vec<Uuid>,
+    /// Its stream files that a check has found damaged.
+    #[serde(skip)]
+    pub(crate) corrupt: Vec<String>,
 }
 
 /// The snapshot of a subvolume nested in the root file system.
@@ -144,6 +149,7 @@ impl Entry {
             omitted: Vec::new(),
             outside: Vec::new(),
             stores: Vec::new(),
+            corrupt: Vec::new(),
         }
     }
 
@@ -206,6 +212,11 @@ pub(crate) fn newest(all: &[Entry]) -> Option<&Entry> {
 
 /// The entries of a directory, oldest first; none if there is no directory. Includes entries that cannot be read.
 pub(crate) fn entries(dir: &Path) -> Result<Vec<Entry>> {
+    entries_named(dir, "")
+}
+
+/// Like [`entries`], for those whose names begin with `prefix`.
+pub(crate) fn entries_named(dir: &Path, prefix: &str) -> Result<Vec<Entry>> {
     let names = match fs::read_dir(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         names => names.at(dir)?,
@@ -214,7 +225,9 @@ pub(crate) fn entries(dir: &Path) -> Result<Vec<Entry>> {
     for name in names {
         let name = name.at(dir)?.file_name();
         // Names of our own snapshots are valid text.
-        let Some(name) = name.to_str() else { continue };
+        let Some(name) = name.to_str().filter(|it| it.starts_with(prefix)) else {
+            continue;
+        };
         removed.extend(name.strip_suffix(REMOVED).map(str::to_owned));
         let stem = name.strip_suffix(STREAM);
         let (stem, stream) = (stem.unwrap_or(name), stem.is_some());
@@ -231,14 +244,18 @@ pub(crate) fn entries(dir: &Path) -> Result<Vec<Entry>> {
             .extend(state.map(|state| (stem.to_owned(), state.unwrap_or_else(State::unreadable))));
     }
     let manifest = |name: &str| Ok(read_config(dir, name)?.1);
-    Ok(assemble(states, manifest, |name| removed.contains(name)))
+    let record = bounded_read::read(dir.join(TEST_RECORD), Limit::STATE);
+    let corrupt = TestRecord::parse(record.ok().as_deref()).corrupt;
+    let is_removed = |name: &str| removed.contains(name);
+    Ok(assemble(states, manifest, is_removed, &corrupt))
 }
 
 /// Groups subvolumes or stream files, which are named `TIME` and `TIME.N`, into entries.
 pub(crate) fn assemble(
     states: Vec<(String, State)>,
-    manifest: impl Fn(&str) -> Result<Manifest>,
+    mut manifest: impl FnMut(&str) -> Result<Manifest>,
     is_removed: impl Fn(&str) -> bool,
+    corrupt: &BTreeSet<String>,
 ) -> Vec<Entry> {
     let (mut found, mut parts) = (Vec::new(), Vec::new());
     for (name, state) in states {
@@ -263,21 +280,35 @@ pub(crate) fn assemble(
         }
     }
     found.sort_by(|a, b| a.name.cmp(&b.name));
-    for entry in found.iter_mut().filter(|entry| !entry.is_absent()) {
+    let mut successor = None;
+    for entry in found.iter_mut().rev().filter(|entry| !entry.is_absent()) {
         let manifest = manifest(&entry.name);
+        let names = components(std::slice::from_ref(entry)).map(|(name, _)| name);
+        entry.corrupt = names.filter(|name| corrupt.contains(name)).collect();
         entry.damage = damage(entry, &manifest);
+        entry.removed = is_removed(&entry.name);
         if let Ok(manifest) = manifest {
+            let identity = manifest.filesystem.zip(manifest.created);
+            // A move to another store gives the same container a new directory.
+            entry.removed |=
+                (identity.zip(successor)).is_some_and(|((store, own), (next_store, next))| {
+                    store == next_store && own != next
+                });
+            successor = identity;
             entry.stores = manifest.stores();
             (entry.omitted, entry.outside) = (manifest.omitted, manifest.outside);
         }
-        entry.removed = is_removed(&entry.name);
     }
     found
 }
 
+pub(crate) fn corrupt_file(name: &str) -> String {
+    format!("{name}{STREAM} does not match its checksums, as {TEST_RECORD} records")
+}
+
 /// The missing parts of an entry.
 fn damage(entry: &Entry, manifest: &Result<Manifest>) -> Vec<String> {
-    let mut damage = Vec::new();
+    let mut damage = Vec::from_iter(entry.corrupt.iter().map(|name| corrupt_file(name)));
     match manifest {
         Err(error) => damage.push(format!("{error:#}")),
         Ok(manifest) => {

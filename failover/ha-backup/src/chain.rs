@@ -5,7 +5,7 @@ use std::hash::Hash;
 
 use btrfs_ops::{Generation, SubvolumeInfo, Uuid, incremental};
 
-use crate::catalogue::{Entry, State, components};
+use crate::catalogue::{Entry, State, components, corrupt_file};
 use crate::error::{Result, ensure, error};
 use crate::layout::parse_part_name;
 
@@ -21,6 +21,7 @@ pub(crate) struct Chains<'a> {
     by_snapshot: HashMap<(String, Uuid), Option<String>>,
     /// Whether a parent is accepted although its transaction differs.
     assumes_parents: bool,
+    corrupt: HashSet<&'a str>,
 }
 
 impl<'a> Chains<'a> {
@@ -48,6 +49,9 @@ impl<'a> Chains<'a> {
             by_origin,
             by_snapshot,
             assumes_parents: true,
+            corrupt: (entries.iter().flat_map(|it| &it.corrupt))
+                .map(String::as_str)
+                .collect(),
         }
     }
 
@@ -132,7 +136,23 @@ impl<'a> Chains<'a> {
         Ok(path)
     }
 
+    /// Whether a stream file is damaged, or based on one that is.
+    pub(crate) fn is_spoiled(&self, name: &str) -> bool {
+        let Ok(path) = self.walk(name, |step| self.corrupt.contains(step)) else {
+            return false;
+        };
+        // The walk has ended either at a full stream, or before a damaged one.
+        let has_parent = |oldest: &String| self.parent(oldest).is_ok_and(|it| it.is_some());
+        path.last().is_none_or(has_parent)
+    }
+
     pub(crate) fn parent(&self, name: &str) -> Result<Option<&str>> {
+        ensure!(
+            !self.corrupt.contains(name),
+            Damaged,
+            "{}",
+            corrupt_file(name)
+        );
         match self.states.get(name) {
             Some(State::Stream { parent: None, .. }) => Ok(None),
             Some(State::Stream {
@@ -208,8 +228,8 @@ pub(crate) fn mark_broken(entries: &mut [Entry]) {
         .iter()
         .map(|entry| Some(components(std::slice::from_ref(entry)).find(is_broken)?.0));
     for (name, entry) in Vec::from_iter(broken).into_iter().zip(entries) {
-        let damage = name
-            .map(|name| format!("a stream file on which {name} is based is missing or unreadable"));
+        let damage =
+            name.map(|name| format!("{name} is based on a stream file that is missing or damaged"));
         entry.damage.extend(damage);
     }
 }
@@ -318,7 +338,12 @@ mod tests {
             };
             (name.to_owned(), state)
         });
-        crate::catalogue::assemble(states.collect(), |_| Ok(Default::default()), |_| false)
+        crate::catalogue::assemble(
+            states.collect(),
+            |_| Ok(Default::default()),
+            |_| false,
+            &[].into(),
+        )
     }
 
     /// Stream files with one UUID, each with its transaction and that of its parent.

@@ -1,6 +1,6 @@
 //! The checksum of POSIX `cksum`, the only one that a host with basic tools can be expected to compute.
 
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 
 use crc::{CRC_32_CKSUM, Crc, Digest};
 
@@ -32,6 +32,17 @@ impl Cksum {
         let mut crc = self.crc.clone();
         crc.update(&self.bytes.to_le_bytes()[..8 - self.bytes.leading_zeros() as usize / 8]);
         [crc.finalize().into(), self.bytes]
+    }
+}
+
+/// Adds what is read to a checksum.
+pub(crate) struct Summed<'a>(pub(crate) &'a mut dyn Read, pub(crate) &'a mut Cksum);
+
+impl Read for Summed<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.0.read(buffer)?;
+        self.1.update(&buffer[..count]);
+        Ok(count)
     }
 }
 

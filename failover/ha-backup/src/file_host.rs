@@ -1,22 +1,29 @@
 //! Stream files on a remote host that has only a POSIX shell. The other end is `file_host.sh`.
 
-use std::collections::{BTreeMap, HashMap};
+mod cache;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bounded_read::Limit;
 use btrfs_ops::stream::verify;
 use node_ops::shown;
 
+pub(crate) use self::cache::Cache;
 use crate::catalogue::{Entry, State, assemble, components, newest, parse_config, parse_header};
-use crate::cksum::Cksum;
+use crate::cksum::{Cksum, Summed};
 use crate::error::{Context, Error, Result, ensure, error};
-use crate::layout::{CONFIG, CONFIG_LIMIT, REMOVED, STREAM, is_component_name, snapshot_time};
+use crate::layout::{
+    CONFIG, CONFIG_LIMIT, REMOVED, STREAM, TEST_RECORD, is_component_name, snapshot_time,
+};
+use crate::manifest::Manifest;
 use crate::remote::{Remote, quoted};
 use crate::session::{Server, Session, SharedSession};
+use crate::test_record::TestRecord;
 
 const SCRIPT: &str = include_str!("file_host.sh");
 /// A shell script for the `command=` of a key in `authorized_keys`. With it, the key can only serve
@@ -38,8 +45,7 @@ pub(crate) struct FileHost {
     pub(crate) remote: Remote,
     dir: PathBuf,
     session: SharedSession,
-    /// What was read for the last listing. A send lists again after each snapshot.
-    heads: Arc<Mutex<Heads>>,
+    pub(crate) cache: Cache,
 }
 
 /// A line of `ls -ln`.
@@ -49,8 +55,6 @@ struct Listed {
     bytes: u64,
 }
 
-/// The starts of files, by container and line of `ls`.
-type Heads = HashMap<(String, String), Vec<u8>>;
 type Files = BTreeMap<String, Listed>;
 
 impl Server for FileHost {
@@ -76,7 +80,7 @@ impl FileHost {
             remote: remote.without_program(),
             dir: dir.to_owned(),
             session: SharedSession::default(),
-            heads: Arc::default(),
+            cache: Cache::default(),
         }
     }
 
@@ -112,51 +116,124 @@ impl FileHost {
     /// As [`crate::catalogue::entries`].
     pub(crate) fn entries(&self, container: &str) -> Result<Vec<Entry>> {
         let files = self.files(container)?;
-        let heads = self.heads(container, &files)?;
-        let path = |name: &str| self.dir.join(container).join(name);
-        let head = |name: &str| match heads.get(name) {
-            None if files.contains_key(name) => Err(error!(
-                Io,
-                "{}: cannot be read on {}",
-                shown(&path(name)),
-                self.remote.host()
-            )),
-            head => Ok(head.map(Vec::as_slice)),
-        };
-        let streams = files.iter().filter_map(|(name, file)| {
-            let stem = stream_name(name).filter(|_| file.is_file)?;
-            let state = head(name)
-                .and_then(|head| parse_header(head.unwrap_or_default(), file.bytes, &path(name)));
-            Some((stem.to_owned(), state.unwrap_or_else(State::unreadable)))
+        let record = (files.get(TEST_RECORD).filter(|file| file.is_file))
+            .map(|_| self.get(container, TEST_RECORD, Limit::STATE))
+            .transpose()?;
+        let corrupt = TestRecord::parse(record.flatten().as_deref()).corrupt;
+        let entries = self.cache.with(container, |known| {
+            known.retain(|name| files.get(name).map(|file| (file.bytes, &*file.line)));
+            let unknown = files.iter().filter(|(name, _)| !known.has(name));
+            let heads = self.heads(container, unknown)?;
+            let path = |name: &str| self.dir.join(container).join(name);
+            let head = |name: &str| match heads.get(name) {
+                None if files.contains_key(name) => Err(error!(
+                    Io,
+                    "{}: cannot be read on {}",
+                    shown(&path(name)),
+                    self.remote.host()
+                )),
+                head => Ok(head.map(Vec::as_slice)),
+            };
+            let streams = files.iter().filter_map(|(name, file)| {
+                let stem = stream_name(name).filter(|_| file.is_file)?;
+                let read =
+                    || parse_header(head(name)?.unwrap_or_default(), file.bytes, &path(name));
+                let state = known.stream(name, &file.line, read);
+                Some((stem.to_owned(), state.unwrap_or_else(State::unreadable)))
+            });
+            let streams = streams.collect();
+            let manifest = |name: &str| {
+                let name = format!("{name}{CONFIG}");
+                let read = || Ok(parse_config(head(&name)?, &path(&name))?.1);
+                match files.get(&name) {
+                    Some(file) => known.manifest(&name, (file.bytes, Some(&file.line)), read),
+                    None => read(),
+                }
+            };
+            let is_removed = |name: &str| files.contains_key(&format!("{name}{REMOVED}"));
+            Ok(assemble(streams, manifest, is_removed, &corrupt))
         });
-        let manifest = |name: &str| {
-            let name = format!("{name}{CONFIG}");
-            Ok(parse_config(head(&name)?, &path(&name))?.1)
-        };
-        let is_removed = |name: &str| files.contains_key(&format!("{name}{REMOVED}"));
-        Ok(assemble(streams.collect(), manifest, is_removed))
+        self.cache.save(container);
+        entries
+    }
+
+    /// Those of these streams that no longer hold what was sent.
+    pub(crate) fn corrupt_streams(
+        &self,
+        container: &str,
+        names: impl Iterator<Item = String>,
+    ) -> Result<BTreeSet<String>> {
+        let (mut corrupt, mut computes_sums) = (BTreeSet::new(), true);
+        for name in names {
+            let file = format!("{name}{STREAM}");
+            let path = format!("{container}/{file}");
+            let sent = self.cache.with(container, |known| known.sum(&file));
+            if let Some(sent) = sent.filter(|_| computes_sums) {
+                let stored = self.with(|session| {
+                    session.request("sum", 0, &path)?;
+                    printed_sum(session, Duration::from_secs(sent[1] / SLOWEST_DISK))
+                });
+                match stored {
+                    Ok(stored) if stored == sent => continue,
+                    Ok(stored) => computes_sums = !stored.is_empty(),
+                    Err(error) if error.is_stall() => return Err(error),
+                    // A forced command that an earlier release has installed lacks the request.
+                    Err(_) => computes_sums = false,
+                }
+            }
+            // Without a matching sum, the checksums in the stream decide.
+            let mut sum = Cksum::new();
+            let is_intact = self.with(|session| {
+                session.request("get", 0, &path)?;
+                session.data(|data| Ok(verify(Summed(data, &mut sum)).is_ok()))
+            })?;
+            match is_intact {
+                Some(true) => self
+                    .cache
+                    .with(container, |known| known.set_sum(&file, &sum)),
+                Some(false) => _ = corrupt.insert(name),
+                // It has just been pruned.
+                None => {}
+            }
+        }
+        self.cache.save(container);
+        Ok(corrupt)
     }
 
     /// Writes a small file.
     pub(crate) fn put(&self, path: &str, bytes: &[u8]) -> Result<()> {
+        let (container, name) = path.split_once('/').unwrap_or_default();
         self.with(|session| {
             let mut upload = Upload::begin(session, path)?;
             upload.push(bytes)?;
             upload.commit()
-        })
+        })?;
+        if name.ends_with(CONFIG) {
+            let (size, parse) = (bytes.len() as u64, || Ok(Manifest::split(bytes)?.1));
+            // A listing reports one that is invalid.
+            let _ = (self.cache).with(container, |known| known.manifest(name, (size, None), parse));
+        }
+        Ok(())
     }
 
     /// Writes a send stream, which is verified on the way. Returns its size.
     pub(crate) fn put_stream(&self, path: &str, stream: impl Read) -> Result<u64> {
-        self.with(|session| {
+        let (container, name) = path.split_once('/').unwrap_or_default();
+        let sum = self.with(|session| {
             let mut tee = Tee {
                 stream,
                 upload: Upload::begin(session, path)?,
             };
-            let summary = verify(&mut tee).context(shown(path))?;
-            tee.upload.commit()?;
-            Ok(summary.bytes.0)
-        })
+            verify(&mut tee).context(shown(path))?;
+            tee.upload.commit()
+        })?;
+        self.cache
+            .with(container, |known| known.replace_stream(name, &sum));
+        Ok(sum.bytes())
+    }
+
+    fn get(&self, container: &str, name: &str, limit: Limit) -> Result<Option<Vec<u8>>> {
+        self.with(|session| session.get(&format!("{container}/{name}"), limit))
     }
 
     /// Deletes files in this order. Their names must not contain blanks.
@@ -232,22 +309,21 @@ impl FileHost {
     }
 
     /// The headers of the stream files, and the configurations. Unreadable files are left out.
-    fn heads(&self, container: &str, files: &Files) -> Result<HashMap<String, Vec<u8>>> {
-        let mut cache = self.heads.lock().unwrap_or_else(PoisonError::into_inner);
-        let key = |file: &Listed| (container.to_owned(), file.line.clone());
+    fn heads<'f>(
+        &self,
+        container: &str,
+        files: impl Iterator<Item = (&'f String, &'f Listed)>,
+    ) -> Result<HashMap<String, Vec<u8>>> {
         let mut heads = HashMap::new();
         let (mut streams, mut configs) = (Vec::new(), Vec::new());
-        for (name, file) in files.iter().filter(|(_, file)| file.is_file) {
+        for (name, file) in files.filter(|(_, file)| file.is_file) {
             let is_config = name.strip_suffix(CONFIG).and_then(snapshot_time).is_some();
-            if let Some(head) = cache.remove(&key(file)) {
-                heads.insert(name.clone(), head);
-            } else if stream_name(name).is_some() {
+            if stream_name(name).is_some() {
                 streams.push((name.as_str(), file.bytes.min(HEADER_BYTES)));
             } else if is_config && file.bytes <= SMALL_CONFIG {
                 configs.push((name.as_str(), file.bytes));
             } else if is_config && file.bytes <= CONFIG_LIMIT.bytes() {
-                let path = format!("{container}/{name}");
-                let text = self.with(|session| session.get(&path, CONFIG_LIMIT))?;
+                let text = self.get(container, name, CONFIG_LIMIT)?;
                 heads.extend(text.map(|text| (name.clone(), text)));
             }
         }
@@ -262,10 +338,6 @@ impl FileHost {
                 heads.extend(split_heads(&output.unwrap_or_default(), batch));
             }
         }
-        let read = heads.iter();
-        *cache = read
-            .filter_map(|(name, head)| Some((key(files.get(name)?), head.clone())))
-            .collect();
         Ok(heads)
     }
 }
@@ -312,7 +384,7 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
-    fn commit(mut self) -> Result<()> {
+    fn commit(mut self) -> Result<Cksum> {
         self.flush()?;
         let time = Duration::from_secs(self.sum.bytes() / SLOWEST_DISK);
         ensure!(
@@ -322,16 +394,15 @@ impl<'a> Upload<'a> {
             shown(self.path)
         );
         self.session.request("commit", 0, "")?;
-        self.session.slow_output(time).map(drop)
+        self.session.slow_output(time)?;
+        Ok(self.sum)
     }
 
     fn stored_checksum(&mut self, time: Duration) -> Result<Vec<u64>> {
         self.session.request("checksum", 0, "")?;
-        let printed = self.session.slow_output(time)?.unwrap_or_default();
+        let printed = printed_sum(self.session, time)?;
         if !printed.is_empty() {
-            let printed = String::from_utf8_lossy(&printed);
-            let numbers = printed.split_whitespace().map_while(|n| n.parse().ok());
-            return Ok(numbers.collect());
+            return Ok(printed);
         }
         // The host has no cksum.
         let mut sum = Cksum::new();
@@ -342,6 +413,14 @@ impl<'a> Upload<'a> {
         })?;
         Ok(sum.printed().to_vec())
     }
+}
+
+/// The numbers that `cksum` has printed in reply to a request; none if the host lacks it.
+fn printed_sum(session: &mut Session, time: Duration) -> Result<Vec<u64>> {
+    let printed = session.slow_output(time)?.unwrap_or_default();
+    let printed = String::from_utf8_lossy(&printed);
+    let numbers = printed.split_whitespace().map_while(|n| n.parse().ok());
+    Ok(numbers.collect())
 }
 
 /// Uploads what is read from it.

@@ -113,7 +113,7 @@ is_confined() {
     case /$path in */.* | /*/*/*) return 1 ;; esac
     # The gate allows all directories beside `dir` that this does.
     [ "$verb" != adopt ] || case $path:$names in :* | *: | *:.* | */*) return 1 ;; *) return 0 ;; esac
-    case $verb in begin | get) set -- "${path#*/}" ;; *) set -- ;; esac
+    case $verb in begin | get | sum) set -- "${path#*/}" ;; *) set -- ;; esac
     # shellcheck disable=SC2086 # split into words
     for name in "$@" $names; do
         case $name in
@@ -153,6 +153,7 @@ serve() {
         begin) begin "$path" && continue ;;
         append) append "$number" && continue ;;
         checksum) ! command -v cksum >/dev/null || cksum <"$partial" || exit ;;
+        sum) cksum 2>/dev/null <"$path" ;;
         reread) get "$partial" ;;
         commit) commit ;;
         host) uname -n 2>/dev/null ;;

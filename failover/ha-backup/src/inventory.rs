@@ -32,6 +32,8 @@ pub(crate) struct Stored {
     exact_starts: HashMap<String, String>,
     /// What its stream files are based on.
     parents: HashSet<Uuid>,
+    /// The stream files that are damaged, or based on one that is.
+    spoiled: HashSet<String>,
 }
 
 impl Source {
@@ -107,9 +109,12 @@ impl Stored {
             _ => None,
         });
         let chains = Chains::new(&entries);
+        let starts = chains.starts();
+        let broken = states.keys().filter(|name| !starts.contains_key(*name));
         Self {
             parents: parents.collect(),
-            starts: chains.starts(),
+            spoiled: broken.filter(|it| chains.is_spoiled(it)).cloned().collect(),
+            starts,
             exact_starts: chains.without_assumptions().starts(),
             entries,
             states,
@@ -119,6 +124,10 @@ impl Stored {
 
     pub(crate) fn state(&self, name: &str) -> Option<&State> {
         self.states.get(name)
+    }
+
+    pub(crate) fn is_spoiled(&self, name: &str) -> bool {
+        self.spoiled.contains(name)
     }
 
     pub(crate) fn start_of_chain(&self, name: &str) -> Option<&str> {
@@ -168,9 +177,10 @@ impl Stored {
             .collect();
         let items = Vec::from_iter(times.into_iter().map(|(name, time)| Item::new(name, time)));
         let newest = newest(source).map(|entry| &entry.name);
+        let is_last = |name: &String| source.iter().any(|it| it.removed && it.name == *name);
         let verdicts = policy.judge(&items, &Zoned::now()).into_iter();
         verdicts
-            .filter(|verdict| !verdict.keep() && Some(verdict.key) != newest)
+            .filter(|it| !it.keep() && Some(it.key) != newest && !is_last(it.key))
             .map(|verdict| verdict.key.clone())
             .collect()
     }

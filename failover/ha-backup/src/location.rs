@@ -9,7 +9,7 @@ use node_ops::{files, shown};
 use crate::catalogue::{Entry, State, entries};
 use crate::error::{At, Context, Result, ensure, error};
 use crate::event::{Observer, observe_read, observe_reader};
-use crate::layout::{REMOVED, STREAM, TEST_RECORD, snapshot_time};
+use crate::layout::{REMOVED, STREAM, TEST_RECORD, snapshot_name, snapshot_time};
 use crate::repository::{Location, Repository};
 use crate::session::{Server, Session};
 use crate::test_record::TestRecord;
@@ -131,14 +131,37 @@ impl Repository {
         self.with_session(|session| session.get(&format!("{container}/{name}"), limit))
     }
 
+    pub(crate) fn test_record(&self, container: &str) -> Result<TestRecord> {
+        let text = self.read(container, TEST_RECORD, Limit::STATE)?;
+        Ok(TestRecord::parse(text.as_deref()))
+    }
+
     /// Records that a snapshot has just passed a restore test.
     pub(crate) fn record_test(&self, container: &str, snapshot: &str) -> Result<()> {
+        if let Location::Btrfs(host) = &self.location {
+            return host.tell("tested", container, snapshot);
+        }
+        self.update_test_record(container, |record| {
+            record.snapshot = snapshot.to_owned();
+            record.at = snapshot_name(jiff::Timestamp::now());
+        })
+    }
+
+    /// A host that runs `backup` does that by itself.
+    pub(crate) fn update_test_record(
+        &self,
+        container: &str,
+        change: impl FnOnce(&mut TestRecord),
+    ) -> Result<()> {
+        let before = self.test_record(container)?;
+        let mut record = before.clone();
+        change(&mut record);
         let path = self.dir.join(container).join(TEST_RECORD);
-        let text = serde_json::to_vec(&TestRecord::now(snapshot)).at(&path)?;
+        let text = serde_json::to_vec(&record).at(&path)?;
         match &self.location {
-            Location::Local => Ok(files::replace(&path, &text)?),
+            _ if record == before => Ok(()),
             Location::Files(host) => host.put(&format!("{container}/{TEST_RECORD}"), &text),
-            Location::Btrfs(host) => host.tell("tested", container, snapshot),
+            _ => Ok(files::replace(&path, &text)?),
         }
     }
 

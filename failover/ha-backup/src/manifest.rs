@@ -10,6 +10,7 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use bounded_read::Limit;
 use btrfs_ops::Uuid;
@@ -114,6 +115,9 @@ pub(crate) struct Manifest {
     /// The file system whose quota groups are meant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) filesystem: Option<Uuid>,
+    /// When the container's directory was created, which tells it from others that have had its name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) created: Option<SystemTime>,
     /// The file systems from whose backups the container was restored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) predecessors: Vec<Uuid>,
@@ -157,6 +161,17 @@ impl Manifest {
     pub(crate) fn stores(&self) -> Vec<Uuid> {
         let own = self.filesystem.iter();
         own.chain(&self.predecessors).copied().collect()
+    }
+
+    /// Only what a listing needs.
+    pub(crate) fn summary(mut self) -> Self {
+        self.mounted.iter_mut().for_each(|it| it.flags.clear());
+        Self {
+            flags: Vec::new(),
+            files: Vec::new(),
+            annotation: None,
+            ..self
+        }
     }
 
     pub(crate) fn mount_sources(&self) -> impl Iterator<Item = &MountSource> {

@@ -10,8 +10,6 @@ use node_ops::shown;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RestoreNote {
-    /// This newer snapshot is damaged and was skipped.
-    SkippedSnapshot(String),
     /// This host file differs from the saved version and was left unchanged.
     HostFileChanged(PathBuf),
     /// A host file is missing, so the saved version was put into the container's directory.
@@ -63,9 +61,6 @@ impl fmt::Display for RestoreNote {
             paths.join(", ")
         };
         match self {
-            Self::SkippedSnapshot(name) => {
-                write!(f, "the newer snapshot {name} is incomplete and was skipped")
-            }
             Self::HostFileChanged(path) => write!(
                 f,
                 "{} has changed since the snapshot and was not overwritten",

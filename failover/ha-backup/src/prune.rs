@@ -1,20 +1,16 @@
 //! Applies a retention policy.
 
-use std::fs;
-use std::path::Path;
-
+use btrfs_ops::DeleteOptions;
 use btrfs_ops::retention::{Counting, Item, Pin, Reason, Schedule};
-use btrfs_ops::{DeleteOptions, ErrorKind, delete_path};
 use jiff::Zoned;
 use node_ops::shown;
 
-use crate::catalogue::{Entry, State, components, newest};
+use crate::catalogue::{Entry, components, newest};
 use crate::chain::{Chains, last_common};
 use crate::decision::{PruneDecision, PruneReason};
-use crate::error::{At, Context, Error, Result, error};
+use crate::error::{Context, Error, Result, error};
 use crate::inventory::{Source, Stored};
 use crate::known_targets::KnownTargets;
-use crate::layout::{config_path, stream_path};
 use crate::lineage::Lineage;
 use crate::orphans::remove_orphans;
 use crate::repository::{Location, Repository};
@@ -85,7 +81,9 @@ impl Repository {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn prune(&self, policy: &Schedule, options: &PruneOptions) -> Result<PruneReport> {
-        let now = Zoned::now();
+        let (now, mut options) = (Zoned::now(), options.clone());
+        options.target = options.target.map(|it| it.cached_in(&self.dir));
+        let options = &options;
         let scan = self.scan()?;
         if let Some(target) = &options.target {
             KnownTargets::load(&self.dir)?.require_available(target)?;
@@ -285,7 +283,9 @@ impl Pruner<'_> {
         }
         let newest = newest.filter(|_| self.options.keep_newest || (is_removed && keeps_any));
         for (entry, decision) in &mut decisions {
-            if newest.is_some_and(|newest| newest.name == entry.name) {
+            // A later container of its name does not displace the last backup of a removed one.
+            let is_last = entry.removed && keeps_any && self.options.target.is_none();
+            if is_last || newest.is_some_and(|newest| newest.name == entry.name) {
                 decision.retain(PruneReason::Policy(Reason::Latest));
             }
         }
@@ -298,15 +298,17 @@ impl Pruner<'_> {
         decisions: Vec<(&Entry, PruneDecision)>,
         report: &mut PruneReport,
     ) -> Result<()> {
-        // Newest first, so that an interrupted run leaves no stream file without its parent.
-        let first = report.decisions.len();
-        for (entry, mut decision) in decisions.into_iter().rev() {
-            if !decision.keep && !self.options.dry_run && !self.remove(entry)? {
+        let is_due = |decision: &PruneDecision| !decision.keep && !self.options.dry_run;
+        let due = decisions.iter().filter(|(_, it)| is_due(it));
+        let due = Vec::from_iter(due.map(|(entry, _)| *entry));
+        let durably = DeleteOptions::new().durable();
+        let mounted = self.repository.delete(self.container, &due, &durably)?;
+        for (entry, mut decision) in decisions {
+            if mounted.contains(&entry.name) {
                 decision.retain(PruneReason::Policy(Reason::Pinned(Pin::Mounted)));
             }
             report.decisions.push(decision);
         }
-        report.decisions[first..].reverse();
         if !self.options.dry_run {
             let orphans = match &self.repository.location {
                 Location::Files(host) => host.remove_orphans(self.container)?,
@@ -317,23 +319,6 @@ impl Pruner<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Returns false if it is mounted.
-    fn remove(&self, entry: &Entry) -> Result<bool> {
-        let Pruner {
-            repository,
-            container,
-            ..
-        } = self;
-        if let Location::Files(host) = &repository.location {
-            return host.remove_entry(container, entry).map(|()| true);
-        }
-        let deleted = remove(&repository.dir.join(container), entry)?;
-        if deleted && entry.removed {
-            repository.mark_removed(container, &entry.name, false)?;
-        }
-        Ok(deleted)
     }
 }
 
@@ -362,42 +347,13 @@ fn keep_parents(all: &[Entry], decisions: &mut [(&Entry, PruneDecision)]) {
     }
 }
 
-/// Returns false if it is mounted. The root file system is deleted first: without it the rest is no
-/// longer a snapshot.
-fn remove(home: &Path, entry: &Entry) -> Result<bool> {
-    let own = std::slice::from_ref(entry);
-    let mut all: Vec<_> = components(own).collect();
-    all.reverse();
-    for (name, state) in all {
-        let path = home.join(&name);
-        if let State::Stream { .. } = state {
-            let stream = stream_path(home, &name);
-            fs::remove_file(&stream).at(&stream)?;
-            continue;
-        }
-        match delete_path(&path, &DeleteOptions::new().absent_is_success().durable()) {
-            Ok(_) => {}
-            // If it was deleted already, a part may stay; the next run deletes it.
-            Err(error) if error.kind() == ErrorKind::Mounted => {
-                return Ok(name != entry.name);
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
-    let config = config_path(&home.join(&entry.name));
-    match fs::remove_file(&config) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error).at(&config),
-        _ => Ok(true),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use btrfs_ops::Uuid;
 
     use super::*;
-    use crate::catalogue::assemble;
+    use crate::catalogue::{State, assemble};
     use crate::manifest::Manifest;
 
     /// The snapshots that stay of some stream files, each with its ID and that of its parent.
@@ -416,7 +372,12 @@ mod tests {
         let pruner = Pruner {
             repository: &Repository::new(""),
             container: "web",
-            entries: &assemble(states.collect(), |_| Ok(Manifest::default()), |_| false),
+            entries: &assemble(
+                states.collect(),
+                |_| Ok(Manifest::default()),
+                |_| false,
+                &[].into(),
+            ),
             options: &PruneOptions::default().keep_newest(true),
         };
         let decisions = pruner.decide(&"min no".parse().unwrap(), &Zoned::now(), None);

@@ -15,7 +15,36 @@ use crate::error::{Context, Error, Result};
 use crate::repository::{Location, Repository};
 use crate::target::Target;
 
+/// Followed by a container's name, an empty file in a repository that [`Repository::send_departures`] deletes.
+pub(crate) const DEPARTED: &str = ".departed.";
+
 impl Repository {
+    /// Marks the backups that containers have left on `target` when they moved to another store, as those of removed
+    /// containers. A send does that too.
+    ///
+    /// # Errors
+    ///
+    /// If the target cannot be read or written. The next call tries again.
+    pub fn send_departures(&self, target: &Target) -> Result<()> {
+        let files = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        for name in files.filter_map(|file| file.file_name().into_string().ok()) {
+            let Some(container) = name.strip_prefix(DEPARTED) else {
+                continue;
+            };
+            // Otherwise it has returned, or another container has its name.
+            if self.entries(container)?.is_empty() {
+                let backups = target.entries(container)?.unwrap_or_default();
+                if let Some(last) = newest(&backups).filter(|last| !last.removed) {
+                    let there = target.repository();
+                    there.mark_removed(container, &last.name, true)?;
+                }
+            }
+            // In a read-only store it stays, and is harmless.
+            let _ = fs::remove_file(self.dir.join(name));
+        }
+        Ok(())
+    }
+
     /// Returns the selected containers that have snapshots and have not been removed.
     ///
     /// # Errors

@@ -1,8 +1,10 @@
 //! Creates a container from a snapshot.
 
 mod config;
+pub(crate) mod fetched;
 mod isolate;
 mod mounted;
+mod one_path;
 mod rootfs;
 pub(crate) mod seal;
 mod swaps;
@@ -23,6 +25,7 @@ pub(crate) use self::rootfs::Counted;
 use self::rootfs::RootfsRestore;
 use self::swaps::Swaps;
 use crate::catalogue::{Entry, newest, parse_config};
+use crate::chain::mark_broken;
 use crate::error::{At, Result, ensure, error};
 use crate::event::Observer;
 use crate::layout::{CONFIG, CONFIG_LIMIT, require_btrfs, snapshot_name};
@@ -44,8 +47,8 @@ pub struct RestoreSource<'a> {
 }
 
 impl<'a> RestoreSource<'a> {
-    /// Selects a snapshot of `container` by name, or with `None` the newest intact one that is
-    /// not dated in the future.
+    /// Selects a snapshot of `container` by name, or with `None` the newest. That is refused if it is damaged, or if one is
+    /// dated in the future: an older one must be named.
     #[must_use]
     pub fn new(container: &'a str, snapshot: Option<&'a str>) -> Self {
         Self {
@@ -54,38 +57,46 @@ impl<'a> RestoreSource<'a> {
         }
     }
 
-    fn find<'e>(&self, dir: &Path, all: &'e [Entry]) -> Result<&'e Entry> {
+    pub(crate) fn container(&self) -> &'a str {
+        self.container
+    }
+
+    fn find<'e>(&self, dir: &Path, all: &'e [Entry], purpose: Purpose) -> Result<&'e Entry> {
+        // A test replaces nothing, so a wrong clock need not stop it.
+        let counts =
+            |it: &&Entry| !it.is_absent() && !(purpose == Purpose::Test && it.is_in_future());
         let entry = match self.snapshot {
             Some(name) => all.iter().find(|entry| entry.name == name),
-            None => newest(all),
+            None => all.iter().rfind(counts).or(all.last()),
         };
-        if let Some(future) = all.iter().rfind(|entry| entry.is_in_future()) {
-            ensure!(
-                entry.is_some() || self.snapshot.is_some(),
-                NoSnapshot,
-                "{}: no intact snapshot has a date in the past, and {} is dated in the future; correct this host's clock, or name a snapshot",
-                shown(dir),
-                future.name
-            );
-        }
         let entry = entry.ok_or_else(|| {
             error!(
                 NoSnapshot,
                 "{}: no snapshot {}; found: {}",
                 shown(dir),
-                shown(self.snapshot.unwrap_or("is intact")),
+                shown(self.snapshot.unwrap_or_default()),
                 name_list(all.iter().map(|entry| entry.name.as_str()))
             )
         })?;
-        match entry.defect() {
-            Some(defect) => Err(error!(
+        let (dir, name) = (shown(dir), &entry.name);
+        let other = newest(all).map_or_else(String::new, |it| {
+            format!(
+                "; `--snapshot {}` selects the newest intact one before now",
+                it.name
+            )
+        });
+        if let Some(defect) = entry.defect() {
+            return Err(error!(
                 Damaged,
-                "{}/{} cannot be restored: {defect}",
-                shown(dir),
-                entry.name
-            )),
-            None => Ok(entry),
+                "{dir}/{name} cannot be restored: {defect}{other}"
+            ));
         }
+        ensure!(
+            self.snapshot.is_some() || !entry.is_in_future(),
+            NoSnapshot,
+            "{dir}: {name} is dated in the future; correct this host's clock, or name a snapshot{other}"
+        );
+        Ok(entry)
     }
 }
 
@@ -120,7 +131,7 @@ pub struct RestoreReport {
     pub omitted: Vec<String>,
     /// Differences from the original, and conflicts with it.
     pub notes: Vec<RestoreNote>,
-    /// The snapshots that were passed over because they are dated in the future.
+    /// The snapshots that a restore test has passed over because they are dated in the future.
     pub in_future: Vec<String>,
 }
 
@@ -194,7 +205,7 @@ impl Repository {
             ContainerName::new(source.container)?,
         );
         require_stopped(&lxcpath, &name)?;
-        let suffix = format!("-replaced-{}", snapshot_name(jiff::Timestamp::now()));
+        let suffix = replaced_suffix();
         let (staging, swaps, mut report) =
             self.stage(source, &lxcpath, &name, Purpose::Replace, observer)?;
         let (aside, mut existed) = (with_suffix(source.container, &suffix), false);
@@ -214,8 +225,8 @@ impl Repository {
     }
 
     pub(crate) fn describe(&self, source: RestoreSource<'_>) -> Result<Description> {
-        let all = self.required_entries(source.container)?;
-        let entry = source.find(&self.dir.join(source.container), &all)?;
+        let all = self.restorable_entries(source.container)?;
+        let entry = source.find(&self.dir.join(source.container), &all, Purpose::Keep)?;
         let (config, manifest) = self.read_config(source.container, entry)?;
         Ok(Description {
             host_mounts: manifest.host_mounts(&config),
@@ -233,6 +244,13 @@ impl Repository {
         })
     }
 
+    /// The entries as a restore gets them, with the damage of their chains.
+    fn restorable_entries(&self, container: &str) -> Result<Vec<Entry>> {
+        let mut all = self.as_served(self.required_entries(container)?);
+        mark_broken(&mut all);
+        Ok(all)
+    }
+
     fn read_config(&self, container: &str, entry: &Entry) -> Result<(Vec<u8>, Manifest)> {
         let file = format!("{}{CONFIG}", entry.name);
         let text = self.read(container, &file, CONFIG_LIMIT)?;
@@ -248,28 +266,13 @@ impl Repository {
         purpose: Purpose,
         observer: &mut dyn Observer,
     ) -> Result<(StagingDir, Swaps, RestoreReport)> {
-        let all = self.as_served(self.required_entries(source.container)?);
+        let all = self.restorable_entries(source.container)?;
         let dir = self.dir.join(source.container);
-        let entry = source.find(&dir, &all)?;
-        let (mut notes, mut in_future) = (Vec::new(), Vec::new());
-        let skipped = all.iter().rev().filter(|other| !other.is_absent());
-        for other in
-            skipped.take_while(|other| source.snapshot.is_none() && other.name != entry.name)
-        {
-            if other.is_in_future() {
-                in_future.push(other.name.clone());
-                continue;
-            }
-            // A test that fell back to an older snapshot would hide the damage.
-            ensure!(
-                purpose != Purpose::Test,
-                Damaged,
-                "the newest backup, {}, cannot be restored: {}; delete it and send again",
-                other.name,
-                shown(&other.defect().unwrap_or_default())
-            );
-            notes.push(RestoreNote::SkippedSnapshot(other.name.clone()));
-        }
+        let entry = source.find(&dir, &all, purpose)?;
+        let in_future = all.iter().rev();
+        let in_future = in_future.filter(|it| source.snapshot.is_none() && it.is_in_future());
+        let in_future = in_future.map(|it| it.name.clone()).collect();
+        let mut notes = Vec::new();
         let (saved_config, mut manifest) = self.read_config(source.container, entry)?;
         let staging = StagingDir::begin(lxcpath.as_path(), name)?;
         let mut swaps = Swaps::default();
@@ -287,12 +290,13 @@ impl Repository {
                 entry,
             };
             rootfs.run(&mut manifest, &mut budget, observer)?;
-            if purpose == Purpose::Test {
+            let is_temporary = matches!(purpose, Purpose::Test | Purpose::Read);
+            if is_temporary {
                 // It would count against the limits of the original's groups.
                 manifest.forget_quotas();
             }
             let place = lxcpath.container_dir(name);
-            let keeps_name = purpose != Purpose::Test && name.as_str() == source.container;
+            let keeps_name = !is_temporary && name.as_str() == source.container;
             if keeps_name {
                 lineage::inherit(&home, &manifest)?;
             }
@@ -342,6 +346,11 @@ impl Repository {
         };
         Ok((staging, swaps, report))
     }
+}
+
+/// What is appended to the name of something that a restore replaces now.
+fn replaced_suffix() -> String {
+    format!("-replaced-{}", snapshot_name(jiff::Timestamp::now()))
 }
 
 fn require_stopped(lxcpath: &LxcPath, name: &ContainerName) -> Result<()> {

@@ -82,7 +82,7 @@ pub struct PassedTest {
 impl Repository {
     /// Restores each container temporarily in `lxcpath`, starts it, runs a command and deletes it.
     ///
-    /// The temporary container has no network, and can write to nothing of the host: it mounts no host data, and no
+    /// The temporary container runs in a user namespace, has no network, and can write to nothing of the host: it mounts no host data, and no
     /// hook runs on the host. SIGINT, SIGTERM and SIGHUP are blocked in this thread while it exists.
     ///
     /// # Errors

@@ -52,7 +52,8 @@ pub struct SentSnapshot {
 }
 
 impl Repository {
-    /// Sends the snapshots that `target` lacks, oldest first. Never overwrites a backup.
+    /// Sends the snapshots that `target` lacks, oldest first. Overwrites only stream files that are
+    /// [known to be damaged](crate::Backups::check_streams), and those that are based on them.
     ///
     /// Snapshots that have inherited a received UUID are an exception: see [`Event::NotSent`].
     ///
@@ -77,6 +78,7 @@ impl Repository {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn send(&self, target: &Target, observer: &mut dyn Observer) -> Result<SendReport> {
+        let target = &target.clone().cached_in(&self.dir);
         let scan = self.scan()?;
         let mut known = KnownTargets::load(&self.dir)?;
         let lineage = Lineage::of(&scan.containers);
@@ -119,6 +121,9 @@ impl Repository {
             Error::combine(&mut report.failures)?;
         }
         self.send_removals(target, &mut report.failures);
+        if !report.failures.iter().any(Error::is_stall) {
+            report.failures.extend(self.send_departures(target).err());
+        }
         // A repository with only unfinished snapshots is up to date without any backup.
         let mut entries = scan.containers.iter().flat_map(|(_, entries)| entries);
         if entries.any(|entry| !entry.is_absent()) {
@@ -150,7 +155,7 @@ impl Sender<'_> {
             "{} holds only stream files, which cannot be sent; copy them, or send the snapshots",
             shown(&self.dir)
         );
-        self.refresh_target()?;
+        self.refresh_target("")?;
         lineage.require_own(self.target, self.container, &self.stored.entries)?;
         let (expired, failures) = (
             self.stored.expired(self.entries, self.target),
@@ -181,7 +186,7 @@ impl Sender<'_> {
                 if !entry.parts.is_empty() {
                     self.surveys.save();
                 }
-                self.refresh_target()?;
+                self.refresh_target(&entry.name)?;
             }
         }
         if !not_sent.is_empty() {
@@ -220,8 +225,14 @@ impl Sender<'_> {
         }
     }
 
-    fn refresh_target(&mut self) -> Result<()> {
-        let entries = self.target.entries(self.container)?.unwrap_or_default();
+    /// Reads again what the target has under the names that begin with `prefix`.
+    fn refresh_target(&mut self, prefix: &str) -> Result<()> {
+        let read = self.target.entries_named(self.container, prefix)?;
+        let mut entries = std::mem::take(&mut self.stored.entries);
+        entries.retain(|entry| !entry.name.starts_with(prefix));
+        let read = read.into_iter().flatten();
+        entries.extend(read.filter(|entry| entry.name.starts_with(prefix)));
+        entries.sort_by(|a, b| a.name.cmp(&b.name));
         self.stored = Stored::new(entries, &self.source);
         Ok(())
     }
@@ -305,7 +316,10 @@ impl Sender<'_> {
         config: Option<&[u8]>,
     ) -> Result<()> {
         let label = format!("{}/{name}", shown(self.container));
-        if let Some(conflict) = self.conflict(name, plan) {
+        if self.stored.is_spoiled(name) {
+            let there = self.target.repository();
+            there.discard_stream(self.container, name).context(&label)?;
+        } else if let Some(conflict) = self.conflict(name, plan) {
             return Err(error!(
                 Diverged,
                 "{label}: not sent: {conflict}; delete or move the backup in {} and send again",

@@ -1,4 +1,4 @@
-//! Serves a repository to a host that restores from it. `session.rs` describes the protocol.
+//! Serves a repository to a host that sends to it or restores from it. `session.rs` describes the protocol.
 
 use std::fs::File;
 use std::io::{self, BufRead, Read, Write};
@@ -7,18 +7,24 @@ use std::path::Path;
 use bounded_read::Limit;
 use btrfs_ops::SendOptions;
 use node_ops::shown;
+use serde::Serialize;
 
+use crate::catalogue::entries_named;
 use crate::error::{At, Error, Result, error};
 use crate::layers::Layers;
 use crate::layout::{CONFIG, STREAM, TEST_RECORD, is_component_name, snapshot_time};
+use crate::pieces::Pieces;
+use crate::receive::receive;
 use crate::repository::Repository;
 use crate::survey::Surveys;
 
 const PIECE: u64 = 256 << 10;
+/// Tells the client that the requests `list`, `entries` and `receive` exist.
+pub(crate) const GREETING: &[u8] = b"lists and receives";
 
 /// Answers the requests of a [remote target](crate::Target::remote) until `input` ends.
 ///
-/// The client can read the backups in `dir`, and record restore tests and removed containers there.
+/// The client can read and add backups in `dir`, and record restore tests and removed containers there.
 ///
 /// # Errors
 ///
@@ -33,18 +39,15 @@ const PIECE: u64 = 256 << 10;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub fn serve(mut input: impl BufRead, output: impl Write, dir: &Path) -> Result<()> {
-    let mut next_line = || -> Result<Option<String>> {
-        let line = bounded_read::read_line(&mut input, Limit::REQUEST).map_err(disconnected)?;
-        Ok(line.map(|line| String::from_utf8_lossy(line.trim_ascii_end()).into_owned()))
-    };
-    let Some(token) = next_line()? else {
+    let Some(token) = next_line(&mut input)? else {
         return Ok(());
     };
     let mut client = Client { output, token };
     let repository = Repository::new(dir);
     let mut served = None;
+    client.output.write_all(GREETING).map_err(disconnected)?;
     client.reply("ok", &[])?;
-    while let Some(line) = next_line()? {
+    while let Some(line) = next_line(&mut input)? {
         let invalid = || {
             let line = bounded_read::excerpt(&line);
             error!(InvalidInput, "invalid request: {}", shown(&*line))
@@ -62,6 +65,13 @@ pub fn serve(mut input: impl BufRead, output: impl Write, dir: &Path) -> Result<
                     }
                 }
             }
+            "list" | "entries" if !dir.try_exists().at(dir)? => {
+                client.reply("absent", &[])?;
+                continue;
+            }
+            "list" => client.send_json(&repository.list()?.containers, dir)?,
+            "entries" => client.send_json(&entries_named(&dir.join(container), name)?, dir)?,
+            "receive" => _ = receive(Pieces::new(&mut input), &dir.join(container), name, number)?,
             "host" => {
                 let name = node_ops::host::hostname()?;
                 write!(client.output, "{}", shown(&name)).map_err(disconnected)?;
@@ -76,6 +86,11 @@ pub fn serve(mut input: impl BufRead, output: impl Write, dir: &Path) -> Result<
     Ok(())
 }
 
+fn next_line(input: &mut impl BufRead) -> Result<Option<String>> {
+    let line = bounded_read::read_line(input, Limit::REQUEST).map_err(disconnected)?;
+    Ok(line.map(|line| String::from_utf8_lossy(line.trim_ascii_end()).into_owned()))
+}
+
 struct Client<W> {
     output: W,
     token: String,
@@ -88,6 +103,10 @@ impl<W: Write> Client<W> {
         written
             .and_then(|()| self.output.flush())
             .map_err(disconnected)
+    }
+
+    fn send_json(&mut self, value: &impl Serialize, dir: &Path) -> Result<()> {
+        self.send(&serde_json::to_vec(value).at(dir)?[..], dir)
     }
 
     fn send(&mut self, mut data: impl Read, path: &Path) -> Result<()> {
@@ -173,11 +192,11 @@ mod tests {
         };
         assert_eq!(
             get("web/20200101T000000Z.config").unwrap(),
-            "\nT ok\n\nT data 3\nabc\nT ok\n"
+            "lists and receives\nT ok\n\nT data 3\nabc\nT ok\n"
         );
         assert_eq!(
             get("web/20200101T000000Z.stream").unwrap(),
-            "\nT ok\n\nT absent\n"
+            "lists and receives\nT ok\n\nT absent\n"
         );
         for path in [
             "../20200101T000000Z.config",

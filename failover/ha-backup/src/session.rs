@@ -18,6 +18,7 @@ use node_ops::shown;
 use node_ops::transport::Dialogue;
 
 use crate::error::{Error, Result, ensure, error};
+use crate::pieces::write_pieces;
 use crate::remote::Remote;
 
 /// How a server is started.
@@ -62,6 +63,7 @@ impl SharedSession {
 pub(crate) struct Session {
     pipe: Dialogue,
     token: String,
+    greeting: Vec<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,10 +83,14 @@ impl Session {
         let mut session = Self {
             pipe: dialogue,
             token: format!("{:032x}", u128::from_ne_bytes(random)),
+            greeting: Vec::new(),
         };
         let preamble = server.preamble(&session.token);
         match session.write(&preamble).and_then(|()| session.output()) {
-            Ok(_banner) => Ok(session),
+            Ok(greeting) => Ok(Self {
+                greeting: greeting.unwrap_or_default(),
+                ..session
+            }),
             Err(error) => Err(session.explain(server, error)),
         }
     }
@@ -99,6 +105,16 @@ impl Session {
             Ok(status) => remote.failed(S::VERB, status, &self.pipe.connection().final_stderr()),
             Err(cause) => remote.cannot_run(cause),
         }
+    }
+
+    /// What the server has printed before its first reply, after any login banner.
+    pub(crate) fn greeting(&self) -> &[u8] {
+        &self.greeting
+    }
+
+    /// Sends data of unknown length, and returns that length.
+    pub(crate) fn write_pieces(&mut self, data: impl Read) -> Result<u64> {
+        write_pieces(data, &mut self.pipe).map_err(broken)
     }
 
     /// Sends a request without waiting for a reply.

@@ -166,7 +166,8 @@ fn prepare(
     let directory = create_container_dir(into, name)?;
     // No other run is active: this one has the lock.
     remove_orphans(&directory, true)?;
-    let (manifest, holders) = Manifest::collect(&usage, all, &rootfs.path, &root, into)?;
+    let (mut manifest, holders) = Manifest::collect(&usage, all, &rootfs.path, &root, into)?;
+    manifest.created = container.dir().metadata().and_then(|it| it.created()).ok();
     let quiescence = match container.state()? {
         state if !state.is_up() => Quiescence::Stopped,
         // Another program has frozen it, and will thaw it.

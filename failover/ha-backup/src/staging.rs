@@ -21,6 +21,7 @@ use node_ops::shown;
 
 use crate::error::{At, Context, Error, Result, ensure, error};
 use crate::event::{Event, Observer};
+use crate::restore::fetched;
 
 const PREFIX: &str = ".backup-unfinished.";
 /// The start of the configuration that a replaced container gets, and the file with its former one.
@@ -193,6 +194,12 @@ fn is_beginning(lxcpath: &Dir, name: &ContainerName) -> bool {
 pub(crate) fn remove_abandoned(lxcpath: &Path, observer: &mut dyn Observer) -> Result<Vec<Error>> {
     let (lxcpath, mut failures) = (Dir::open(lxcpath)?, Vec::new());
     for entry in lxcpath.names()? {
+        if let Some(name) = entry
+            .to_str()
+            .and_then(|it| it.strip_prefix(fetched::PREFIX))
+        {
+            failures.extend(fetched::discard_if_abandoned(lxcpath.path(), name).err());
+        }
         let name = entry.to_str().and_then(|name| name.strip_prefix(PREFIX));
         let Some(Ok(name)) = name.map(ContainerName::new) else {
             continue;

@@ -3,13 +3,10 @@
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use bounded_read::Limit;
-
 use crate::catalogue::newest;
 use crate::error::{Error, Result};
-use crate::layout::{TEST_RECORD, is_in_future, snapshot_time};
+use crate::layout::{is_in_future, snapshot_time};
 use crate::repository::Repository;
-use crate::test_record::TestRecord;
 
 /// The result of [`Repository::status`].
 #[derive(Debug)]
@@ -33,7 +30,9 @@ pub struct BackupStatus {
     pub newest: Option<LastSuccess>,
     /// The last restore test that passed.
     pub tested: Option<LastSuccess>,
-    /// There is no intact snapshot, or the container still exists and the newest exceeds the maximum age.
+    /// The latest snapshot and its defect, if it cannot be restored.
+    pub damage: Option<String>,
+    /// The latest snapshot is not intact, or the container still exists and the newest exceeds the maximum age.
     pub stale: bool,
     /// The container was removed after its newest snapshot.
     pub removed: bool,
@@ -111,14 +110,25 @@ impl Repository {
             let last = newest(&entries);
             let removed = last.is_some_and(|last| self.is_removed(&container, last));
             let newest = last.and_then(|entry| success(&entry.name, &entry.name));
-            let test = self.last_test(&container);
+            // A test of a former container of this name proves nothing.
+            let former = entries
+                .iter()
+                .rfind(|it| it.removed && last.is_some_and(|last| it.name < last.name));
+            let test = self.test_record(&container).ok();
+            let test = test.filter(|test| former.is_none_or(|it| it.name < test.snapshot));
+            let latest = entries
+                .iter()
+                .rfind(|it| !it.is_absent() && !it.is_in_future());
+            let damage = latest.and_then(|it| Some(format!("{}: {}", it.name, it.defect()?)));
             let in_future = entries.iter().filter(|entry| entry.is_in_future());
             BackupStatus {
                 container,
-                stale: newest
-                    .as_ref()
-                    .is_none_or(|newest| !removed && max_age.is_some_and(|max| newest.age > max)),
+                stale: damage.is_some()
+                    || newest.as_ref().is_none_or(|newest| {
+                        !removed && max_age.is_some_and(|max| newest.age > max)
+                    }),
                 removed,
+                damage,
                 in_future: in_future.map(|entry| entry.name.clone()).collect(),
                 omitted: last.map(|last| last.omitted.clone()).unwrap_or_default(),
                 outside: last.map(|last| last.outside.clone()).unwrap_or_default(),
@@ -132,9 +142,5 @@ impl Repository {
             containers: containers.collect(),
             failures: scan.failures,
         })
-    }
-
-    fn last_test(&self, container: &str) -> Option<TestRecord> {
-        serde_json::from_slice(&self.read(container, TEST_RECORD, Limit::STATE).ok()??).ok()
     }
 }

@@ -19,6 +19,8 @@ const LONGEST_PATHS: usize = 8 << 20;
 const SAMPLES: usize = 64;
 /// About what a file without data takes in a stream.
 const INODE_BYTES: u64 = 512;
+/// `FS_COMPR_FL`.
+const COMPRESSION: u32 = 0x4;
 /// `FS_NOCOMP_FL`. Where Btrfs compresses, it also sets it by itself, so it is dropped if many files have it.
 const NO_COMPRESSION: u32 = 0x400;
 const MOST_UNCOMPRESSED: usize = 1000;
@@ -59,7 +61,9 @@ impl Survey {
                     // Other files inherit flags, but nothing reads or sets theirs.
                     let (kind, flags) = (inode.mode & TYPE, inode.flags);
                     let flags = flags * u32::from([REGULAR, DIRECTORY].contains(&kind));
-                    if flags == NO_COMPRESSION && kind == REGULAR {
+                    if flags == COMPRESSION && kind == REGULAR {
+                        // A stream carries it, as the property `compression`.
+                    } else if flags == NO_COMPRESSION && kind == REGULAR {
                         if uncompressed.len() <= MOST_FLAGGED {
                             uncompressed.push((inode.number, flags));
                         }

@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::availability;
 use crate::backup_host::BackupHost;
-use crate::catalogue::{Entry, entries};
+use crate::catalogue::{Entry, entries_named};
 use crate::error::{At, Context, Result};
-use crate::file_host::FileHost;
+use crate::file_host::{Cache, FileHost};
 use crate::full_every::FullEvery;
 use crate::layout::{
     CONFIG, STREAM, create_container_dir, require_btrfs, stream_path, with_config,
@@ -46,7 +46,7 @@ pub(crate) struct TargetId {
 enum Transport {
     Btrfs,
     Files(FullEvery),
-    Remote(Remote),
+    Remote(BackupHost),
     RemoteFiles(FileHost, FullEvery),
 }
 
@@ -82,7 +82,9 @@ impl Target {
         dir: impl Into<PathBuf>,
     ) -> Result<Self> {
         let remote = Remote::new(command.into_iter().map(Into::into).collect())?;
-        Ok(Self::new(dir.into(), Transport::Remote(remote)))
+        let dir = dir.into();
+        let transport = Transport::Remote(BackupHost::new(remote, &dir));
+        Ok(Self::new(dir, transport))
     }
 
     /// Stores stream files on another host, which needs only a POSIX shell and basic tools.
@@ -135,7 +137,7 @@ impl Target {
     #[must_use]
     pub fn stall_deadline(mut self, deadline: Duration) -> Self {
         match &mut self.transport {
-            Transport::Remote(remote) => remote.stall_deadline = deadline,
+            Transport::Remote(host) => host.remote.stall_deadline = deadline,
             Transport::RemoteFiles(host, _) => host.remote.stall_deadline = deadline,
             Transport::Btrfs | Transport::Files(_) => {}
         }
@@ -171,9 +173,21 @@ impl Target {
         self
     }
 
+    /// Uses what `repository` remembers of a host's [stream files](Self::remote_files): their headers and checksums. A send
+    /// or prune of that repository does so by itself.
+    #[must_use]
+    pub fn cached_in(mut self, repository: impl AsRef<Path>) -> Self {
+        if let Transport::RemoteFiles(host, _) = &mut self.transport {
+            let dir = self.dir.components().collect::<PathBuf>();
+            let target = format!("{}:{}", host.remote.host(), shown(&dir));
+            host.cache = Cache::in_repository(repository.as_ref(), &target);
+        }
+        self
+    }
+
     fn as_remote(&self) -> Option<&Remote> {
         match &self.transport {
-            Transport::Remote(remote) => Some(remote),
+            Transport::Remote(host) => Some(&host.remote),
             Transport::RemoteFiles(host, _) => Some(&host.remote),
             Transport::Btrfs | Transport::Files(_) => None,
         }
@@ -182,7 +196,7 @@ impl Target {
     /// The command of a remote host that runs `backup`.
     pub(crate) fn remote_program(&self) -> Option<&Remote> {
         match &self.transport {
-            Transport::Remote(remote) => Some(remote),
+            Transport::Remote(host) => Some(&host.remote),
             Transport::Btrfs | Transport::Files(_) | Transport::RemoteFiles(..) => None,
         }
     }
@@ -191,9 +205,7 @@ impl Target {
     pub(crate) fn repository(&self) -> Repository {
         let location = match &self.transport {
             Transport::Btrfs | Transport::Files(_) => Location::Local,
-            Transport::Remote(remote) => {
-                Location::Btrfs(BackupHost::new(remote.clone(), &self.dir))
-            }
+            Transport::Remote(host) => Location::Btrfs(host.fresh()),
             Transport::RemoteFiles(host, _) => Location::Files(host.clone()),
         };
         Repository {
@@ -233,9 +245,10 @@ impl Target {
         match &self.transport {
             Transport::Btrfs | Transport::Files(_) => availability::holds_backups(&self.dir),
             Transport::RemoteFiles(host, _) => host.holds_backups(),
-            Transport::Remote(remote) => {
-                let listing = remote.list(&self.dir)?.unwrap_or_default();
-                Ok(listing.values().any(|entries| !entries.is_empty()))
+            Transport::Remote(host) => {
+                let host = host.fresh();
+                let mut containers = host.listing()?.iter().flat_map(|all| all.values());
+                Ok(containers.any(|entries| !entries.is_empty()))
             }
         }
     }
@@ -249,9 +262,17 @@ impl Target {
 
     /// Returns `None` if the target does not exist.
     pub(crate) fn entries(&self, container: &str) -> Result<Option<Vec<Entry>>> {
-        if let Transport::Remote(remote) = &self.transport {
-            let listing = remote.list(&self.dir)?;
-            return Ok(listing.map(|mut all| all.remove(container).unwrap_or_default()));
+        self.entries_named(container, "")
+    }
+
+    /// Like [`entries`](Self::entries), but may leave out those whose names do not begin with `prefix`.
+    pub(crate) fn entries_named(
+        &self,
+        container: &str,
+        prefix: &str,
+    ) -> Result<Option<Vec<Entry>>> {
+        if let Transport::Remote(host) = &self.transport {
+            return host.entries(container, prefix);
         }
         if let Transport::RemoteFiles(host, _) = &self.transport {
             let exists = host.containers()?.is_some();
@@ -259,7 +280,7 @@ impl Target {
         }
         let exists = self.dir.try_exists().at(&self.dir)?;
         exists
-            .then(|| entries(&self.dir.join(container)))
+            .then(|| entries_named(&self.dir.join(container), prefix))
             .transpose()
     }
 
@@ -272,9 +293,13 @@ impl Target {
         snapshot: &Subvolume,
         options: &SendOptions,
     ) -> Result<u64> {
-        if let Transport::Remote(remote) = &self.transport {
-            let into = self.dir.join(container);
-            return remote.send(&into, name, config.unwrap_or_default(), snapshot, options);
+        if let Transport::Remote(host) = &self.transport {
+            return host.store(
+                (container, name),
+                config.unwrap_or_default(),
+                snapshot,
+                options,
+            );
         }
         if let Transport::RemoteFiles(host, _) = &self.transport {
             // First, so that every snapshot has its configuration.

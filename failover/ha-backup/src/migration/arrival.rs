@@ -15,12 +15,13 @@ use ha_container::subvolumes::{Quota, as_subvolume, remove_tree};
 use node_ops::paths::resolve;
 use node_ops::{files, shown};
 
-use super::wire::{BackupSnapshot, History, Home, Message, NamedSnapshot, Pieces, Tree};
+use super::wire::{BackupSnapshot, History, Home, Message, NamedSnapshot, Tree};
 use super::{Obstacle, Paths, Pool};
 use crate::error::{At, Context, Result, ensure, error};
 use crate::layout::{create_container_dir, write_config};
 use crate::lineage;
 use crate::manifest::Manifest;
+use crate::pieces::Pieces;
 use crate::restore::{Counted, seal};
 
 /// The container's directory in the pool while it is assembled, and when it is complete and on disk.

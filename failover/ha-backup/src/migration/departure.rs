@@ -24,6 +24,7 @@ use super::{Obstacle, Paths, Pool, Progress, Scope, Stage};
 use crate::catalogue::entries;
 use crate::error::{At, Result, ensure, error};
 use crate::lineage;
+use crate::removal::DEPARTED;
 use crate::staging::{RETIRED, unstartable_config};
 
 /// In the pool: the configuration that the original had before it was retired.
@@ -240,6 +241,7 @@ impl Departure {
             return Ok(());
         };
         let repository = Dir::open(resolve(dir.parent().unwrap_or(&dir)))?;
+        repository.replace(format!("{DEPARTED}{}", self.0.container), b"", 0o600, None)?;
         repository.rename(&self.0.container, self.hidden_name())?;
         Ok(repository.sync()?)
     }

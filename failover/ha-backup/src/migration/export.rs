@@ -2,24 +2,55 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::Write;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use btrfs_ops::{Access, Listed, Scope, SendOptions, SubvolId, Subvolume, SubvolumeInfo, Uuid};
-use confined_fs::Dir;
+use confined_fs::{Destination, Dir, Flow};
 use ha_container::Bytes;
 use ha_container::subvolumes::{Quotas, remove_tree};
 use node_ops::shown;
 
-use super::wire::{BackupSnapshot, Message, Tree, write_pieces};
+use super::wire::{BackupSnapshot, Message, Tree, broken};
 use crate::catalogue::{State, components, entries, read_config};
 use crate::error::{Context, Result, ensure, error};
 use crate::layers::Layers;
 use crate::manifest::{FileFlags, MountSource, Nested};
 use crate::mounted::{Holder, holder_of};
+use crate::pieces::write_pieces;
 use crate::survey::Surveys;
 
 /// The name of a snapshot in the pool until it is complete.
 const INCOMPLETE: &str = ".new";
+/// The name of a snapshot in the pool while a directory is copied from it.
+const WHOLE: &str = ".whole";
+/// A directory of up to so many bytes is sent in full each time. Each file counts as at least a block.
+const SMALL_DIRECTORY: u64 = 4 << 20;
+const BLOCK: u64 = 4096;
+/// `BTRFS_EMPTY_SUBVOL_DIR_OBJECTID`, the inode that a snapshot has in the place of a nested subvolume.
+const PLACEHOLDER: u64 = 2;
+
+/// Leaves out what a send stream would.
+struct WithoutPlaceholders;
+
+impl Destination for WithoutPlaceholders {
+    fn takes_dir(&mut self, source: confined_fs::Entry<'_>) -> bool {
+        source.inode.metadata().ino() != PLACEHOLDER
+    }
+}
+
+fn is_small(dir: &Dir) -> Result<bool> {
+    let mut bytes = 0_u64;
+    dir.walk(|entry| -> Result<Flow> {
+        bytes = bytes.saturating_add(entry.inode.metadata().len().max(BLOCK));
+        Ok(if bytes > SMALL_DIRECTORY {
+            Flow::Skip
+        } else {
+            Flow::Continue
+        })
+    })?;
+    Ok(bytes <= SMALL_DIRECTORY)
+}
 
 /// The subvolume in which `dir` is, the path of `dir` in it, and the subvolumes below `dir`, the outer ones first.
 pub(super) fn subvolumes_below(dir: &Dir) -> Result<(Subvolume, &Path, Vec<Listed>)> {
@@ -60,6 +91,7 @@ impl<'a> Export<'a> {
         output: &'a mut dyn Write,
     ) -> Result<Self> {
         remove_tree(pool, INCOMPLETE)?;
+        remove_tree(pool, WHOLE)?;
         // A listing shows a change only after its commit.
         btrfs_ops::sync(pool)?;
         let mut export = Self {
@@ -141,8 +173,10 @@ impl<'a> Export<'a> {
             return Ok(name);
         }
         // A read-only snapshot would inherit a received UUID, and have no identity of its own in streams.
-        let snapshot = original.snapshot(self.pool, INCOMPLETE, Access::ReadWrite)?;
-        if within != Path::new("") {
+        let mut snapshot = original.snapshot(self.pool, INCOMPLETE, Access::ReadWrite)?;
+        if within != Path::new("") && is_small(&self.pool.dir(INCOMPLETE)?.dir(within)?)? {
+            snapshot = self.extract(within)?;
+        } else if within != Path::new("") {
             quotas.of(info.id).lift(&snapshot)?;
             let holder = Holder {
                 subvolume: original,
@@ -156,6 +190,25 @@ impl<'a> Export<'a> {
         snapshot.make_read_only()?;
         self.pool.rename(INCOMPLETE, &name)?;
         Ok(name)
+    }
+
+    /// Replaces the incomplete snapshot by a subvolume that has only its directory `within`. Unlike deleting the rest,
+    /// that takes no longer beside the files of other containers. But the result cannot be sent as a difference.
+    fn extract(&self, within: &Path) -> Result<Subvolume> {
+        self.pool.rename(INCOMPLETE, WHOLE)?;
+        let extract = Subvolume::create(self.pool, INCOMPLETE)?;
+        let to = self.pool.dir(INCOMPLETE)?.create_dirs(within, 0o700)?;
+        let from = self.pool.dir(WHOLE)?.dir(within)?;
+        let mut copied = confined_fs::copy(&from, &to, &mut WithoutPlaceholders)?;
+        copied.locks.apply(&to, &mut copied.lost);
+        ensure!(
+            copied.lost.is_empty(),
+            Io,
+            "cannot copy {}",
+            ha_container::described(&copied.lost).join(", ")
+        );
+        remove_tree(self.pool, WHOLE)?;
+        Ok(extract)
     }
 
     /// `within` is the path in the snapshot that becomes `place` in the tree.
@@ -193,6 +246,7 @@ impl<'a> Export<'a> {
                 .fold(SendOptions::new(), SendOptions::parent);
             Message::Subvolume(name.clone()).write(self.output)?;
             write_pieces(subvolume.send(&options)?, self.output)
+                .map_err(broken)
                 .context(format_args!("send {}", shown(&self.pool.path().join(path))))?;
         }
         self.add_parent(path, &info);

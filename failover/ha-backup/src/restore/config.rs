@@ -20,6 +20,8 @@ pub(crate) enum Purpose {
     Replace,
     /// The container runs in its staging directory, and reaches nothing outside it.
     Test,
+    /// The container stays in its staging directory as it was saved, and files are copied from it.
+    Read,
 }
 
 pub(super) struct ConfigRestore<'a> {
@@ -38,7 +40,7 @@ impl ConfigRestore<'_> {
     pub(super) fn run(&self, config: &[u8], notes: &mut Vec<RestoreNote>) -> Result<Vec<Loss>> {
         // The directory where it will be started.
         let place = match self.purpose {
-            Purpose::Test => self.home.path().to_owned(),
+            Purpose::Test | Purpose::Read => self.home.path().to_owned(),
             Purpose::Keep | Purpose::Replace => self.lxcpath.container_dir(self.name),
         };
         let mut config = ConfigFile::parse(&self.manifest.relocation(&place).apply(config));
@@ -78,8 +80,8 @@ impl ConfigRestore<'_> {
         );
 
         if self.purpose == Purpose::Test {
-            config = isolate(&flat, &usage, notes);
-        } else if self.name.as_str() != self.original {
+            config = isolate(&flat, &usage, notes)?;
+        } else if self.purpose != Purpose::Read && self.name.as_str() != self.original {
             self.rename(&mut config, &usage, notes)?;
             identity::renew_system(&rootfs, self.name.as_str())?;
         }

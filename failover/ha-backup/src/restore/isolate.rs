@@ -1,4 +1,6 @@
 //! The configuration for a restore test, with which the copy writes to nothing outside itself.
+//!
+//! The saved configuration comes from the target, so only the settings that are known to grant nothing are taken from it.
 
 use std::ffi::OsStr;
 use std::io::ErrorKind;
@@ -6,37 +8,38 @@ use std::path::{Component, Path, PathBuf};
 
 use confined_fs::{Dir, Inode};
 use ha_container::exposure::is_harmless;
-use ha_container::{MountEntry, Place, Usage, is_command};
+use ha_container::{MountEntry, Place, Usage, id_range, identity, is_command};
 use lxc_rs::ConfigFile;
 use node_ops::paths::resolve_outside;
 
+use crate::error::{Result, error};
 use crate::note::RestoreNote;
 
-/// The beginnings of the keys that are dropped, or replaced below.
-const DROPPED: [&str; 15] = [
-    "lxc.cgroup.devices.",
-    "lxc.cgroup.dir",
-    "lxc.cgroup2.devices.",
-    "lxc.console.logfile",
-    "lxc.console.path",
-    "lxc.ephemeral",
-    "lxc.group",
-    "lxc.log.",
-    "lxc.mount.",
-    "lxc.namespace.",
-    "lxc.net.",
-    "lxc.rootfs.mount",
-    "lxc.seccomp.notify.",
-    "lxc.start.",
-    "lxc.sysctl.",
-];
-/// Among those, the kernel settings that belong to a namespace.
-const KEPT: [&str; 4] = [
+/// The beginnings of the keys that affect only the container's own processes and namespaces.
+const KEPT: [&str; 20] = [
+    "lxc.apparmor.",
+    "lxc.arch",
+    "lxc.autodev",
+    "lxc.cap.",
+    "lxc.cgroup2.cpu.max",
+    "lxc.cgroup2.memory.high",
+    "lxc.cgroup2.memory.max",
+    "lxc.cgroup2.pids.max",
+    "lxc.environment",
+    "lxc.hook.start",
+    "lxc.init.",
+    "lxc.no_new_privs",
+    "lxc.pty.max",
+    "lxc.seccomp.profile",
+    "lxc.signal.",
     "lxc.sysctl.fs.mqueue.",
     "lxc.sysctl.kernel.msg",
     "lxc.sysctl.kernel.sem",
     "lxc.sysctl.kernel.shm",
+    "lxc.uts.name",
 ];
+/// The mount option with which a privileged container's files get their owners in the test's user namespace.
+const SHIFTED: &str = "idmap=container";
 /// File systems of which each mount is the container's own.
 const PRIVATE: [&str; 7] = [
     "devpts",
@@ -47,22 +50,6 @@ const PRIVATE: [&str; 7] = [
     "sysfs",
     "tmpfs",
 ];
-/// What LXC's `common.conf` allows, and tun.
-const DEVICES: [&str; 13] = [
-    "c *:* m",
-    "b *:* m",
-    "c 1:3 rwm",
-    "c 1:5 rwm",
-    "c 1:7 rwm",
-    "c 1:8 rwm",
-    "c 1:9 rwm",
-    "c 5:0 rwm",
-    "c 5:1 rwm",
-    "c 5:2 rwm",
-    "c 136:* rwm",
-    "c 10:200 rwm",
-    "c 10:229 rwm",
-];
 /// Hooks of LXC's and lxcfs's packages, whose absence is not worth a remark.
 const PACKAGED: [&str; 2] = ["/usr/share/lxc/", "/usr/share/lxcfs/"];
 
@@ -71,34 +58,38 @@ pub(super) fn isolate(
     flat: &ConfigFile,
     usage: &Usage,
     notes: &mut Vec<RestoreNote>,
-) -> ConfigFile {
+) -> Result<ConfigFile> {
     let (mut config, mut hooks) = (ConfigFile::default(), Vec::new());
     for item in flat.items() {
-        let begins = |prefixes: &[&str]| prefixes.iter().any(|prefix| item.key.starts_with(prefix));
         if is_command(item.key) && item.key != "lxc.hook.start" {
             // It would run on the host, as root.
             let is_own = !PACKAGED
                 .iter()
                 .any(|dir| Path::new(item.value).starts_with(dir));
             hooks.extend((is_own && !hooks.contains(&item.key)).then_some(item.key));
-        } else if !begins(&DROPPED) || begins(&KEPT) {
+        } else if KEPT.iter().any(|it| item.key.starts_with(it)) && !item.key.contains('/') {
             config.append(item.key, item.value);
         }
     }
     config.append("lxc.net.0.type", "empty");
-    if usage.id_map().is_empty() {
-        for family in ["lxc.cgroup", "lxc.cgroup2"] {
-            config.append(&format!("{family}.devices.deny"), "a");
-            DEVICES
-                .iter()
-                .for_each(|rule| config.append(&format!("{family}.devices.allow"), rule));
-        }
-        if usage.value("lxc.cap.keep").is_none() {
-            config.append(
-                "lxc.cap.drop",
-                "mac_admin mac_override sys_module sys_rawio sys_time",
-            );
-        }
+    let is_shifted = !is_unprivileged(usage);
+    if is_shifted {
+        let ids = id_range::first_ids().ok_or_else(|| {
+            error!(
+                InvalidInput,
+                "a restore test runs in a user namespace, and root has no subordinate IDs; add `root:1000000:65536` to \
+                 /etc/subuid and /etc/subgid"
+            )
+        })?;
+        id_range::map_to(&mut config, ids);
+        // liblxc shifts the owners only for this driver.
+        let rootfs =
+            [OsStr::new("dir:"), usage.home().join("rootfs").as_os_str()].join(OsStr::new(""));
+        config.append("lxc.rootfs.path", rootfs);
+        config.append("lxc.rootfs.options", SHIFTED);
+    } else {
+        (usage.values("lxc.idmap")).for_each(|range| config.append("lxc.idmap", range));
+        identity::set_rootfs(&mut config, usage.home());
     }
     let automatic = usage.values("lxc.mount.auto").filter_map(OsStr::to_str);
     for mount in automatic.flat_map(str::split_ascii_whitespace) {
@@ -122,7 +113,12 @@ pub(super) fn isolate(
             {
                 config.append("lxc.mount.auto", "proc:mixed");
             }
-            Some(kept) => {
+            Some(mut kept) => {
+                kept.options
+                    .retain(|it| !it.as_encoded_bytes().starts_with(b"idmap="));
+                let is_own = kept.is_bind() && kept.source.starts_with(usage.home());
+                kept.options
+                    .extend((is_own && is_shifted).then(|| SHIFTED.into()));
                 config.append(
                     "lxc.mount.entry",
                     confine_target(kept, usage, &mut bound).to_line(),
@@ -137,7 +133,19 @@ pub(super) fn isolate(
         (!hooks.is_empty())
             .then(|| RestoreNote::HooksSkipped(hooks.into_iter().map(str::to_owned).collect())),
     );
-    config
+    Ok(config)
+}
+
+/// Whether the container has a user namespace in which nobody is the host's root.
+fn is_unprivileged(usage: &Usage) -> bool {
+    let spares_root = |range: &OsStr| {
+        let range = range.to_string_lossy();
+        let first_outside = range.split_whitespace().nth(2);
+        // liblxc also reads octal and hexadecimal numbers, which begin with a zero.
+        first_outside
+            .is_some_and(|id| !id.starts_with('0') && id.parse::<u32>().is_ok_and(|id| id > 0))
+    };
+    !usage.id_map().is_empty() && usage.values("lxc.idmap").all(spares_root)
 }
 
 /// The mount as the copy may have it.
@@ -232,10 +240,11 @@ mod tests {
                 "lxc.idmap = u 0 1000 1\nlxc.rootfs.path = HOME/rootfs\n{line}"
             ));
             let flat = ConfigFile::parse(text.as_bytes());
-            let config = isolate(&flat, &Usage::of(home.path(), &flat), &mut Vec::new());
+            let config = isolate(&flat, &Usage::of(home.path(), &flat), &mut Vec::new()).unwrap();
+            let always = ["lxc.idmap", "lxc.rootfs.path"];
             let added = config
                 .items()
-                .skip(2)
+                .filter(|item| !always.contains(&item.key))
                 .filter(|item| item.key != "lxc.net.0.type" || item.value != "empty");
             let values = added.map(|item| {
                 item.value
@@ -268,6 +277,10 @@ mod tests {
             "lxc.namespace.share.ipc = db",
             "lxc.cgroup2.devices.allow = b 8:16 rwm",
             "lxc.sysctl.vm.swappiness = 1",
+            "lxc.cgroup2.pids.max/../../cgroup.freeze = 1",
+            "lxc.rootfs.options = dev,suid",
+            "lxc.prlimit.nice = 40",
+            "lxc.a_key_of_a_later_release = 1",
         ] {
             assert_eq!(isolated(dropped), "", "{dropped}");
         }

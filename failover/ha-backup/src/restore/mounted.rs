@@ -194,7 +194,7 @@ fn parent_for(saved: &Dir, source: &MountSource, lost: &mut Vec<Loss>) -> Result
 }
 
 /// Copies a directory or file with reflinks.
-fn copy(data: &Inode, below: &Dir, path: &Path) -> Result<Vec<Loss>> {
+pub(super) fn copy(data: &Inode, below: &Dir, path: &Path) -> Result<Vec<Loss>> {
     below.create_dirs(path.parent().unwrap_or(Path::new("")), 0o755)?;
     let (dir, name) = below.parent_of(path)?;
     if data.metadata().is_dir() {

@@ -4,7 +4,9 @@ use std::collections::{HashMap, HashSet};
 use std::io::{self, Read};
 use std::path::Path;
 
-use btrfs_ops::{Access, ReceiveOptions, SendOptions, Subvolume, filesystem_info, receive};
+use btrfs_ops::{
+    Access, ReceiveOptions, SendOptions, SubvolId, Subvolume, filesystem_info, receive,
+};
 use confined_fs::Dir;
 use ha_container::Budget;
 use ha_container::subvolumes::{Quota, remove_tree};
@@ -44,20 +46,7 @@ impl RootfsRestore<'_> {
         observer: &mut dyn Observer,
     ) -> Result<()> {
         Subvolume::create(self.home, RECEIVED)?;
-        let chains = Chains::new(self.all);
-        let mut fetcher = Fetcher {
-            restore: self,
-            into: Receiver {
-                dir: self.home.dir(RECEIVED)?,
-                budget,
-                names: HashSet::new(),
-            },
-            uses: chains.uses(self.entry)?,
-            chains,
-            layers: Layers::default(),
-            surveys: Surveys::new(self.dir),
-            observer,
-        };
+        let mut fetcher = self.fetcher(self.home.dir(RECEIVED)?, budget, observer)?;
         let states: HashMap<_, _> = components(std::slice::from_ref(self.entry)).collect();
         let mut fetch = |name: &str| {
             let state = states
@@ -100,6 +89,43 @@ impl RootfsRestore<'_> {
         drop(fetcher);
         Ok(remove_tree(self.home, RECEIVED)?)
     }
+
+    /// Only receives the snapshot's subvolumes into `home`, under their names.
+    pub(super) fn receive(
+        &self,
+        manifest: &mut Manifest,
+        budget: &mut Budget<'_>,
+        observer: &mut dyn Observer,
+    ) -> Result<()> {
+        let mut fetcher = self.fetcher(self.home.dir("")?, budget, observer)?;
+        for (name, state) in components(std::slice::from_ref(self.entry)) {
+            fetcher.fetch(&name, state)?;
+        }
+        fetcher.surveys.record_flags(self.entry, manifest).map(drop)
+    }
+
+    fn fetcher<'a, 'b>(
+        &'a self,
+        dir: Dir,
+        budget: &'a mut Budget<'b>,
+        observer: &'a mut dyn Observer,
+    ) -> Result<Fetcher<'a, 'b>> {
+        let chains = Chains::new(self.all);
+        Ok(Fetcher {
+            restore: self,
+            into: Receiver {
+                dir,
+                budget,
+                names: HashSet::new(),
+                intermediate: HashMap::new(),
+            },
+            uses: chains.uses(self.entry)?,
+            chains,
+            layers: Layers::default(),
+            surveys: Surveys::new(self.dir),
+            observer,
+        })
+    }
 }
 
 struct Fetcher<'a, 'b> {
@@ -127,7 +153,7 @@ impl Fetcher<'_, '_> {
                 let options = parent
                     .into_iter()
                     .fold(SendOptions::new(), SendOptions::parent);
-                let send = |options: &_| into.receive(&mut source.send(options)?, name);
+                let send = |options: &_| into.receive(&mut source.send(options)?, name, None, true);
                 observe_send(self.observer, name, &source, options, send)?;
                 self.layers.add(name, info);
             }
@@ -143,8 +169,9 @@ impl Fetcher<'_, '_> {
                         });
                     }
                     let (streams, is_first) = (&self.restore.streams, into.names.is_empty());
+                    let is_part = step.split('.').next() == Some(&self.restore.entry.name);
                     streams.read(step, is_first, self.observer, |file| {
-                        into.receive(file, step)
+                        into.receive(file, step, parent, is_part)
                     })?;
                     // The history of a container may be much larger than the store.
                     if let Some(parent) = parent
@@ -168,16 +195,30 @@ struct Receiver<'a, 'b> {
     dir: Dir,
     budget: &'a mut Budget<'b>,
     names: HashSet<String>,
+    /// Those that were received only as the parents of others.
+    intermediate: HashMap<String, SubvolId>,
 }
 
 impl Receiver<'_, '_> {
-    fn receive(&mut self, stream: &mut dyn Read, name: &str) -> Result<()> {
-        let stream = Counted(stream, self.budget);
-        receive(
-            &self.dir,
-            stream,
-            &ReceiveOptions::new().name(name).sparse(),
-        )?;
+    /// One that `is_part` of the snapshot becomes read-only and durable.
+    fn receive(
+        &mut self,
+        stream: &mut dyn Read,
+        name: &str,
+        parent: Option<&str>,
+        is_part: bool,
+    ) -> Result<()> {
+        let mut options = ReceiveOptions::new().name(name).sparse();
+        if let Some(id) = parent.and_then(|it| self.intermediate.get(it)) {
+            options = options.onto(*id);
+        }
+        if !is_part {
+            options = options.intermediate();
+        }
+        let received = receive(&self.dir, Counted(stream, self.budget), &options)?;
+        let id = received.subvolumes.first().filter(|_| !is_part);
+        self.intermediate
+            .extend(id.map(|it| (name.to_owned(), it.id)));
         self.names.insert(name.to_owned());
         Ok(())
     }

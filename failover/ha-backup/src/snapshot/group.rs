@@ -13,7 +13,7 @@ use super::options::SnapshotOptions;
 use super::report::{ContainerSnapshot, Quiescence, SnapshotReport};
 use crate::error::{Error, Result, error};
 use crate::event::{Event, Observer};
-use crate::freeze::{FreezeLock, Freezer, HookResult};
+use crate::freeze::{FreezeLock, Freezer, HookResult, NOT_ONE_MOMENT};
 use crate::layout::{part_name, remove_unused_config, write_config};
 use crate::manifest::Manifest;
 use crate::mounted::Holder;
@@ -279,6 +279,10 @@ impl<'a> Taking<'a> {
         let (source, taken) = (self.source, self.parts_taken.take());
         taken.unwrap_or_else(|| Err(error!(Io, "cannot start a thread")))?;
         self.parts.finish(&self.manifest)?;
+        let has_parts = !self.manifest.nested.is_empty() || !self.manifest.mounted.is_empty();
+        if has_parts && self.not_frozen.is_some() {
+            self.manifest.omitted.push(NOT_ONE_MOMENT.to_owned());
+        }
         // An inherited UUID would stand for all snapshots of the container in streams and on targets.
         if source.has_received_uuid {
             root.make_writable(ReceivedUuid::Clear)?;

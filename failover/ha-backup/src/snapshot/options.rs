@@ -19,7 +19,7 @@ impl Default for SnapshotOptions {
     fn default() -> Self {
         Self {
             freeze: true,
-            freeze_timeout: Duration::from_secs(5),
+            freeze_timeout: crate::freeze::FREEZE_TIMEOUT,
             timeout: Duration::from_secs(30),
             thaw_helper: Vec::new(),
             annotations: BTreeMap::new(),

@@ -1,0 +1,144 @@
+//! Brings one file or directory back into a container, which may run.
+
+use std::path::{Component, Path, PathBuf};
+
+use confined_fs::{Dir, Inode};
+use ha_container::{MountEntry, Usage};
+use lxc_rs::ContainerName;
+use node_ops::paths::resolve_outside;
+use node_ops::shown;
+
+use super::mounted::copy;
+use super::swaps::Swaps;
+use super::{Purpose, RestoreReport, RestoreSource, prepare_lxcpath, replaced_suffix, with_suffix};
+use crate::error::{Context, Result, ensure, error};
+use crate::event::Observer;
+use crate::mounted::file_system_of;
+use crate::repository::Repository;
+
+impl Repository {
+    /// `path` is as the container sees it. What is in the way gets the suffix `-replaced-TIME`.
+    pub(crate) fn restore_path(
+        &self,
+        source: RestoreSource<'_>,
+        (lxcpath, path): (&Path, &Path),
+        observer: &mut dyn Observer,
+    ) -> Result<RestoreReport> {
+        let is_plain = |part| matches!(part, Component::Normal(_));
+        let inside = path.strip_prefix("/").ok();
+        let inside = inside.filter(|it| it.file_name().is_some() && it.components().all(is_plain));
+        let inside = inside.ok_or_else(|| {
+            let path = shown(path);
+            error!(InvalidInput, "{path}: give the absolute path of a file or directory in the container, without `..`")
+        })?;
+        let lxcpath = prepare_lxcpath(lxcpath, observer)?;
+        let container = ContainerName::new(source.container)?;
+        let present = Usage::read(&lxcpath.container_dir(&container))?;
+        let is_running = lxc_rs::active(&lxcpath)?.contains(&container);
+        ensure!(
+            !is_running
+                || !present
+                    .mounts()
+                    .iter()
+                    .any(|it| target(it, &present).starts_with(inside)),
+            Busy,
+            "{} is or contains a mount point, so the running container would not see it; name a path below that, or stop the container",
+            shown(path)
+        );
+        let place = host_path(&present, inside)?;
+        let dir = place.parent().unwrap_or(&place);
+        let dir = Inode::without_links(dir).and_then(|it| it.open_dir()).context(format_args!(
+            "cannot open the directory of {}; restore that instead, or name the path without symbolic links",
+            shown(path)
+        ))?;
+        ensure!(
+            file_system_of(dir.path()) == file_system_of(lxcpath.as_path()),
+            InvalidInput,
+            "{} is mounted from outside the store",
+            shown(path)
+        );
+
+        let name = with_suffix(
+            source.container,
+            &format!("-restore-{}", std::process::id()),
+        );
+        let name = ContainerName::new(name)?;
+        let (staging, _, mut report) =
+            self.stage(source, &lxcpath, &name, Purpose::Read, observer)?;
+        let saved = Usage::read(&staging.lxcpath().join(name.as_str())).map_err(Into::into);
+        let restored = saved.and_then(|saved| {
+            let data = find(&saved, &present, inside)
+                .context(format_args!("snapshot {}", report.snapshot))?;
+            let mut swaps = Swaps::default();
+            let lost =
+                swaps.prepare(dir, &place, |dir: &Dir, name: &Path| copy(&data, dir, name))?;
+            let flush = || Ok(btrfs_ops::sync(&Dir::open(lxcpath.as_path())?)?);
+            report.notes = swaps.commit(Some(&replaced_suffix()), flush)?;
+            report.omitted = ha_container::described(&lost);
+            Ok(())
+        });
+        restored.and(staging.remove())?;
+        report.container = source.container.to_owned();
+        Ok(report)
+    }
+}
+
+/// The file or directory in the restored container `saved`, if it fits the `present` one.
+fn find(saved: &Usage, present: &Usage, inside: &Path) -> Result<Inode> {
+    let (host, path) = (host_path(saved, inside)?, shown(inside));
+    ensure!(
+        saved.values("lxc.idmap").eq(present.values("lxc.idmap")),
+        InvalidInput,
+        "the container had another ID map then, so its files would get the wrong owners; use `failover clone`"
+    );
+    ensure!(
+        host.starts_with(saved.home()),
+        NoSnapshot,
+        "/{path} was mounted from outside the store, and is not in the backup"
+    );
+    let data = Inode::without_links(&host).ok();
+    data.filter(|it| it.metadata().is_dir() || it.metadata().is_file())
+        .ok_or_else(|| {
+            error!(
+                NoSnapshot,
+                "it has no file or directory /{path}; name the path without symbolic links, or another snapshot"
+            )
+        })
+}
+
+/// The mount point, relative to the root file system.
+fn target(mount: &MountEntry, usage: &Usage) -> PathBuf {
+    let rootfs = usage.rootfs().map(|it| it.path.as_path());
+    let below = rootfs.and_then(|root| mount.target.strip_prefix(root).ok());
+    let parts = below.unwrap_or(&mount.target).components();
+    parts
+        .filter(|it| matches!(it, Component::Normal(_)))
+        .collect()
+}
+
+/// Where the host has a path of the container. Links that the container may have made are not resolved.
+fn host_path(usage: &Usage, inside: &Path) -> Result<PathBuf> {
+    let rootfs = usage.rootfs().filter(|it| it.layers().len() == 1);
+    let rootfs =
+        rootfs.ok_or_else(|| error!(NotBtrfs, "its root file system is no plain directory"))?;
+    let mut mounts = usage.mounts().iter().rev();
+    let covering = mounts.find_map(|it| Some((it, inside.strip_prefix(target(it, usage)).ok()?)));
+    let (base, below) = match covering {
+        None => (rootfs.path.clone(), inside),
+        Some((mount, below)) => {
+            let source = mount.host_paths().pop().filter(|_| mount.is_bind());
+            let (source, _) = source.ok_or_else(|| {
+                error!(
+                    InvalidInput,
+                    "/{} is in a mount that has no backup",
+                    shown(inside)
+                )
+            })?;
+            (source, below)
+        }
+    };
+    Ok(resolve_outside(&base, usage.home())
+        .components()
+        .chain(below.components())
+        .collect())
+}
