@@ -174,6 +174,8 @@ table! {
             "until it is placed", "only its existence counts";
         RESTORED_FROM = "NAME/.restored-from", None, "the other stores from whose backups the container comes",
             "until the container is removed", "their backups count as those of another store";
+        FETCHED = ".backup-fetched.NAME", None, "a downloaded backup, or the snapshot for a clone",
+            "until the restore ends, or for an hour after an interruption", "the backup is downloaded again";
         MOVE = ".moving-out.NAME/move.json", None, "the destination and the progress of a move",
             "until the move ends", "`status` reports an interrupted move, and `move-container` fails with the file's name";
     }
@@ -182,8 +184,12 @@ table! {
             "permanent", "sending fails, and names the remedy";
         SURVEYS = ".surveys.json", None, "a cache of what the snapshots contain",
             "until the next run", "the snapshots are read";
-        RESTORE_TEST = "NAME/restore-test.json", None, "the result of the last restore test",
-            "until the next one", "the backup counts as untested";
+        TARGET_CACHE = "NAME/.target-ID.json", None, "the headers and checksums of the stream files on a host",
+            "each listing updates it", "the headers are read again, and the next check downloads the files";
+        DEPARTED = ".departed.NAME", None, "that container has moved, and may have left backups on the target",
+            "until the next send", "only its existence counts";
+        RESTORE_TEST = "NAME/restore-test.json", None, "the result of the last restore test, and the damaged stream files",
+            "until the next one", "the backup counts as untested, and its files as intact";
     }
     Rescue {
         KEPT = "kept.json", None, "the saved streams, in their order",

@@ -234,7 +234,8 @@ pub(crate) fn check_release(
     findings
 }
 
-/// The mounts from outside the store that a `rollback` would bring back with the snapshot's configuration.
+/// The mounts that a `rollback` would bring back with the snapshot's configuration: from outside the store, or of data
+/// that is gone.
 pub(crate) fn check_rollback(node: &Node, facts: &Facts, request: &Request) -> Vec<Finding> {
     let (
         Request::Rollback {
@@ -246,11 +247,32 @@ pub(crate) fn check_rollback(node: &Node, facts: &Facts, request: &Request) -> V
         return Vec::new();
     };
     let resource = node.resource();
+    let home = resource.lxcpath.join(container);
     let findings = |usage: Option<ha_container::Usage>| {
         let mounts = usage.as_ref().map_or(&[][..], |usage| usage.mounts());
-        mounts_outside_store(container, mounts, &resource.mount, resource)
+        let mut findings = mounts_outside_store(container, mounts, &resource.mount, resource);
+        let needed = mounts
+            .iter()
+            .filter(|it| it.is_bind() && !it.has("optional"));
+        // The snapshot may bring back what is in the container's directory.
+        let is_gone =
+            |path: &&Path| path.is_absolute() && !path.starts_with(&home) && !path.exists();
+        let gone = needed.map(|it| it.source.as_path()).filter(is_gone);
+        findings.extend(gone.map(|path| {
+            Finding::new(
+                Severity::Error,
+                Code::ContainerConfig,
+                format!("container {container}"),
+                format!(
+                    "snapshot `{name}` mounts {}, which does not exist",
+                    node_ops::shown(path)
+                ),
+                "put the data or a symbolic link to it there, or choose another snapshot",
+            )
+        }));
+        findings
     };
-    let present = findings(ha_container::Usage::read(&resource.lxcpath.join(container)).ok());
+    let present = findings(ha_container::Usage::read(&home).ok());
     let mut new = findings(node.usage_in_snapshot(container, name));
     new.retain(|finding| !present.contains(finding));
     new

@@ -145,7 +145,7 @@ impl<'a> Planner<'a> {
                 Code::ContainerMissing,
                 format!("container {into}"),
                 "it is not in the placement: it moves with the store, but `failover` does not start or stop it",
-                "add it to the placement of all nodes if it should run",
+                "add it to the placement of all nodes if it should run; `failover start-container` then starts it",
             );
         }
         self.add_warning(

@@ -13,6 +13,7 @@ use node_ops::{shown, shown_lines};
 use super::{ANSWER, Call, Helper};
 use crate::confirmation;
 use ha_core::exit::{self, fence_peer};
+pub use ha_node::node::THAW;
 pub use ha_node::node::confirmation::CONFIRM;
 use ha_node::node::confirmation::{DETACHED, spawn_detached};
 
@@ -65,6 +66,11 @@ impl Helper<'_> {
         let mut arguments = env::args_os().skip(1);
         let event = arguments.next().unwrap_or_default();
         let object = arguments.next().unwrap_or_default();
+        if event == THAW {
+            let thawed = ha_backup::run_thaw_helper(io::stdin(), io::stdout(), &mut ());
+            let thawed = thawed.inspect_err(|why| log(&format!("{why:#}")));
+            return thawed.map_or(exit::ERROR, |()| exit::DONE);
+        }
         if event == CONFIRM || event == SCRUB {
             close_inherited_files();
             let object = object.to_string_lossy();

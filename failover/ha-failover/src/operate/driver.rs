@@ -2,7 +2,7 @@
 //! shutdown, a node's takeover and their dry runs all plan here, so that none of them skips a check.
 
 use super::attestation::ActivePeers;
-use super::peer_checks::{damaged_sources, disks_too_small};
+use super::peer_checks::{addresses_in_other_stores, damaged_sources, disks_too_small};
 use super::perform::{complete_request, fencing_timeout, query_power};
 use super::reporter::{OBSERVE_TIMEOUT, Reporter};
 use crate::control::backend::{Backend, LockGuard};
@@ -121,6 +121,7 @@ pub(super) fn plan(
     let subject = (resource, &*facts);
     if is_host {
         objections.extend(unusable_keep_directory(facts, request));
+        objections.extend(addresses_in_other_stores(cluster, subject, request));
         objections.extend(preflight::check_release(cluster, subject, request));
     }
     objections.extend(preflight::check_handover(cluster, subject, request));

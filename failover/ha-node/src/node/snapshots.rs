@@ -16,6 +16,7 @@ use node_ops::shown;
 
 pub use self::record::relocated_snapshot_record;
 use self::record::{SnapshotRecord, VERSION};
+pub use self::take::THAW;
 use super::Node;
 use super::step::{Performed, failed};
 use super::users::Data;

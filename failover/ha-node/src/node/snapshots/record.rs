@@ -21,8 +21,7 @@ pub(super) struct SnapshotRecord {
     /// The same, if it is not UTF-8. Earlier releases then use the text, in which those bytes are replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) binary_config: Option<Vec<u8>>,
-    /// How many subvolumes were nested in its root file system. They are in the snapshot, but were not taken at exactly
-    /// the same moment.
+    /// How many subvolumes were nested in its root file system.
     #[serde(default)]
     pub(super) nested: usize,
     /// The read-only flags and quotas of those that have any. Release 0.2.1 did not record them.

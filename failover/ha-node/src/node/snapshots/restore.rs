@@ -50,6 +50,10 @@ impl Operation<'_> {
             .ok()
             .and_then(|root| Properties::below(&root).ok());
 
+        // It has the original's addresses and mounts, so no agent may start it once it is placed.
+        if into != container {
+            self.keep_stopped(into)?;
+        }
         let marked = self.records.tidy(|| -> ha_container::Result<Dir> {
             let home = lxcpath.create_dirs(into, 0o770)?;
             home.replace(UNFINISHED, b"", 0o600, None)?;

@@ -1,9 +1,12 @@
 //! Takes a snapshot of a container.
 
-use crate::node::Operation;
+use std::ffi::OsString;
+
+use crate::node::confirmation::DETACHED;
+use crate::node::{Node, Operation};
 use bounded_read::Limit;
-use btrfs_ops::{Access, DeleteOptions, Subvolume};
-use confined_fs::Dir;
+use btrfs_ops::{Access, DeleteOptions, Scope, Subvolume};
+use confined_fs::{Dir, Loss};
 use ha_container::Usage;
 use ha_container::own_files::{self, Reach};
 use ha_container::subvolumes::Properties;
@@ -16,12 +19,30 @@ use crate::node::step::{Performed, error, failed, host};
 use ha_core::error::chain;
 use ha_core::files::write_json;
 
+/// The option with which the helper is started to thaw a container if this process is killed.
+pub const THAW: &str = "--thaw-if-killed";
+/// Each nested subvolume takes a commit, so more would keep the container frozen for too long.
+const MOST_FROZEN: usize = 50;
+
+impl Node {
+    fn thaw_helper(&self) -> [OsString; 4] {
+        let detached = format!("{DETACHED}=1").into();
+        [
+            "env".into(),
+            detached,
+            self.helper.clone().into(),
+            THAW.into(),
+        ]
+    }
+}
+
 impl Operation<'_> {
     pub(in crate::node) fn take_snapshot(&self, container: &str, name: &str) -> Performed {
         self.node.ensure_mounted()?;
         let lxc = |e: lxc_rs::Error| failed(chain(&e));
         let lxcpath = LxcPath::new(&self.resource.lxcpath).map_err(lxc)?;
-        let home = Container::open(&lxcpath, container).map_err(lxc)?.dir();
+        let opened = Container::open(&lxcpath, container).map_err(lxc)?;
+        let home = opened.dir();
         let file = home.join("config");
         let config = bounded_read::read(&file, Limit::CONFIG)
             .map_err(|e| failed(format!("configuration {}: {e}", shown(&file))))?;
@@ -30,6 +51,8 @@ impl Operation<'_> {
         let saved = own_files::save(&usage, &self.node.neighbours(container), Reach::Home)
             .map_err(in_store)?;
         let mut subvolumes = Properties::below(&source).map_err(in_store)?;
+        let nested = btrfs_ops::list(&source, Scope::Below).map_err(in_store)?;
+        let nested = nested.subvolumes.len();
         subvolumes.retain(|one| one.read_only || !one.quota.is_none());
 
         let dir = self.node.snapshot_dir(container);
@@ -43,9 +66,13 @@ impl Operation<'_> {
         self.records
             .tidy(|| btrfs_ops::delete_nested(&into, name, &absent))?
             .map_err(in_store)?;
-        let taken = self.change("taken", || {
-            source.snapshot_nested(&into, name, Access::ReadOnly)
+        let take = || source.snapshot_nested(&into, name, Access::ReadOnly);
+        let runs = nested > 0 && opened.is_up().map_err(lxc)?;
+        let taken = self.change("taken", || match runs && nested <= MOST_FROZEN {
+            true => ha_backup::while_frozen(&opened, &self.node.thaw_helper(), take),
+            false => Ok((take(), !runs)),
         })?;
+        let (taken, is_one_moment) = taken.map_err(|e| failed(chain(&e)))?;
         let mut record = SnapshotRecord {
             version: VERSION,
             taken: ha_core::clock::wall_clock(),
@@ -57,7 +84,8 @@ impl Operation<'_> {
             subvolumes: Some(subvolumes),
             ..SnapshotRecord::default()
         };
-        let omitted = [record.add_files(&saved.files), saved.omitted].concat();
+        let mut omitted = [record.add_files(&saved.files), saved.omitted].concat();
+        omitted.extend((!is_one_moment).then(|| Loss::new("rootfs", ha_backup::NOT_ONE_MOMENT)));
         record.incomplete = !omitted.is_empty();
         record.lacks = omitted.iter().map(ToString::to_string).collect();
         record
