@@ -60,6 +60,8 @@ pub(crate) enum Action {
     Call(Deferred<Notes>),
     /// Its reply lists what the container lacks.
     Finish(call::FinishContainer),
+    /// Its reply has notes, and what the restored files lack.
+    RestorePath(call::RestorePath),
     /// Like [`Action::Call`]; a failure only makes the operation incomplete, with this text.
     Try(Deferred<Notes>, String),
     /// It has nothing to roll back and may take long, so a signal ends it.
@@ -176,6 +178,12 @@ impl Action {
                 host.call(call)?
                     .into_iter()
                     .for_each(|what| reporter.omit(what));
+                Ok(())
+            }
+            Action::RestorePath(call) => {
+                let restored = host.call(call)?;
+                (restored.notes.into_iter()).for_each(|note| reporter.note(note));
+                (restored.omitted.into_iter()).for_each(|what| reporter.omit(what));
                 Ok(())
             }
             Action::ExchangeKeys => exchange_keys(hosts, reporter),

@@ -31,6 +31,7 @@ pub use model::{backup_program, backup_settings};
 pub use plan::Plan;
 pub use planners::apply::Apply;
 pub use planners::change;
+pub use planners::clone_container::CloneContainer;
 pub use planners::convert_container::ConvertContainer;
 pub use planners::create::{Create, DrbdOption, NewNode};
 pub use planners::enable::{

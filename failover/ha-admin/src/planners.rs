@@ -2,6 +2,7 @@
 
 pub(crate) mod apply;
 pub mod change;
+pub(crate) mod clone_container;
 pub(crate) mod containers;
 pub(crate) mod convert_container;
 pub(crate) mod create;

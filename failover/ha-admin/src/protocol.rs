@@ -67,6 +67,9 @@ pub(crate) struct Restorable {
     /// The mounts from outside the store that a restore would add.
     #[serde(default)]
     pub(crate) outside_store: Vec<ha_failover::Finding>,
+    /// The node knows [`call::FetchBackup`], which release 0.2.3 does not.
+    #[serde(default)]
+    pub(crate) can_fetch: bool,
 }
 
 /// How far a root file system is from being a subvolume.

@@ -177,9 +177,16 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         Call::FindBackups(call) => {
             answer(call, |it| backups::find(local, &it.resource, it.selection))
         }
+        Call::FetchBackup(call) => {
+            answer(call, |it| backups::fetch(local, &it.resource, it.selection))
+        }
         Call::RestoreContainer(call) => answer(call, |it| {
             backups::restore(local, &it.resource, it.selection)
         }),
+        Call::RestorePath(call) => answer(call, |it| {
+            backups::restore_path(local, &it.resource, it.selection, it.path)
+        }),
+        Call::CloneContainer(call) => answer(call, |it| backups::clone(local, it)),
         Call::KeepConfiguration(call) => answer(call, |it| {
             backups::keep_configuration(local, &it.resource, &it.text)
         }),

@@ -26,8 +26,15 @@ use crate::model::named::{self, BACKUP_KEY, ETCD_CA_KEY, ETCD_CLIENT_KEY, NOTIFY
 pub enum Request {
     /// The reply lists the [`Backup`]s that a restore would use.
     Describe(Selection),
+    /// Downloads the backup of one container into an lxcpath, unless the store has it.
+    Fetch(Selection, PathBuf),
     /// Restores one container under its own name. The reply is [`Restored`].
     Restore(Selection, PathBuf),
+    /// Restores a path of one container into the one in an lxcpath. The reply is [`Restored`].
+    RestorePath(Selection, PathBuf, PathBuf),
+    /// Copies one container into an lxcpath, under this name: as it is now, unless a snapshot is selected. The reply is
+    /// [`Restored`].
+    Clone(Selection, PathBuf, String),
     /// Checks that a host with stream files can be written to.
     Probe(Place),
     /// The reply is the script that confines a key to backups.
@@ -134,7 +141,7 @@ pub enum Place {
 }
 
 /// One container's backup.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Backup {
     /// The container.
     pub container: String,
@@ -147,6 +154,9 @@ pub struct Backup {
     pub host_mounts: Vec<String>,
     /// Backups of releases up to 0.2.2 have none.
     pub record: Option<Record>,
+    /// Why the container has no backup to restore. Only its name is set then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
 }
 
 /// The result of [`Request::Restore`].

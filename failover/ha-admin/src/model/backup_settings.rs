@@ -244,19 +244,44 @@ pub(crate) fn has_remote_target(settings: &str) -> bool {
     (words.iter().flatten()).any(|word| word == "--via" || word.starts_with("--via="))
 }
 
-/// The options in the text of `TARGET` that do not say where it is, each after a space. `None` as for [`words`].
-pub(crate) fn other_options(target: &str) -> Option<String> {
+/// The options in the text of `TARGET` that say where it is, and the others; each after a space. `None` as for [`words`].
+fn place_and_options(target: &str) -> Option<(String, String)> {
     let mut words = spelled_words(target)?.into_iter();
-    let mut kept = String::new();
+    let (mut place, mut options) = (String::new(), String::new());
     while let Some((word, spelling)) = words.next() {
-        match &*word {
-            "--to" | "--via" => drop(words.next()),
-            "--files" => {}
-            _ if word.starts_with("--to=") || word.starts_with("--via=") => {}
-            _ => kept.extend([" ", spelling]),
+        let name = word.split('=').next().unwrap_or_default();
+        match name {
+            "--to" | "--via" | "--files" => place.extend([" ", spelling]),
+            _ => options.extend([" ", spelling]),
+        }
+        if matches!(&*word, "--to" | "--via") {
+            place.extend(words.next().into_iter().flat_map(|(_, value)| [" ", value]));
         }
     }
-    Some(kept)
+    Some((place, options))
+}
+
+/// The options in the text of `TARGET` that do not say where it is, each after a space. `None` as for [`words`].
+pub(crate) fn other_options(target: &str) -> Option<String> {
+    Some(place_and_options(target)?.1)
+}
+
+/// The keys that say what is kept, beside the options in `TARGET`.
+const RETENTION_KEYS: [&str; 3] = ["CONTAINERS", "POLICY", "MAX_AGE"];
+
+/// Gives a settings file the [`retention`] that was `saved`, and keeps its paths and its target.
+pub(crate) fn with_retention(settings: &str, saved: &str) -> String {
+    let parts = |text| place_and_options(&target(text)?);
+    let joined = parts(settings).zip(parts(saved));
+    let joined = joined.filter(|((place, _), _)| !place.is_empty());
+    let target =
+        joined.map(|((place, _), (_, options))| spelled(&format!("{}{options}", place.trim())));
+    let kept = RETENTION_KEYS.into_iter();
+    let kept = kept.filter_map(|key| Some((key, spelling_in(saved, key)?.to_owned())));
+    with_values(
+        settings,
+        &Vec::from_iter(kept.chain(target.map(|it| ("TARGET", it)))),
+    )
 }
 
 /// The lines of a settings file that say what is kept, without the place of the target or a login.
@@ -267,12 +292,10 @@ pub(crate) fn retention(settings: &str) -> String {
         .unwrap_or_default();
     // A value that lacks its closing quote ends at the next quote, and may have swallowed a login.
     let has_login = |value: &str| value.contains('\n') && value.contains("--via");
-    let kept = ["CONTAINERS", "POLICY", "MAX_AGE"]
-        .into_iter()
-        .filter_map(|key| {
-            let value = spelling_in(settings, key).filter(|value| !has_login(value))?;
-            Some((key, value.to_owned()))
-        });
+    let kept = RETENTION_KEYS.into_iter().filter_map(|key| {
+        let value = spelling_in(settings, key).filter(|value| !has_login(value))?;
+        Some((key, value.to_owned()))
+    });
     let target = ("TARGET", spelled(&format!("--files{options}")));
     with_values("", &Vec::from_iter(kept.chain([target])))
 }

@@ -259,7 +259,7 @@ impl CreateContainer {
         Ok(())
     }
 
-    fn check_addresses(
+    pub(super) fn check_addresses(
         &self,
         plan: &mut Plan<'_>,
         placement: &Placement,
@@ -348,7 +348,7 @@ impl CreateContainer {
         }
     }
 
-    fn register(&self, resource: &mut Table, systemd: bool) -> Result<()> {
+    pub(super) fn register(&self, resource: &mut Table, systemd: bool) -> Result<()> {
         let containers = container_tables(resource)?;
         let address = self
             .network

@@ -1,6 +1,7 @@
 //! Brings containers back from their backups: a broken one, a removed one, or all of a lost cluster.
 
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 use ha_failover::facts::ContainerState;
 use ha_failover::placement::{Fence, is_plain_name};
@@ -10,6 +11,7 @@ use toml_edit::{Item, Table, Value, value};
 use crate::action::{Action, Deferred};
 use crate::base::error::{failed, refusal, usage};
 use crate::model::backup_program::{Backup, Place, Record, Selection};
+use crate::model::backup_settings::with_retention;
 use crate::model::container_tables::{container_tables, is_named};
 use crate::model::named::{NamedFile, backup_settings};
 use crate::model::units::STATUSD;
@@ -37,6 +39,10 @@ pub struct Restore {
     pub from: Option<BackupTarget>,
     /// The name of the snapshot; by default each container's newest.
     pub snapshot: Option<String>,
+    /// The store that has made the backups, if that is another one.
+    pub of_store: Option<String>,
+    /// Restores only this file or directory into the one container, which is not stopped.
+    pub path: Option<PathBuf>,
 }
 
 impl Restore {
@@ -48,6 +54,8 @@ impl Restore {
             containers: Vec::new(),
             from: None,
             snapshot: None,
+            of_store: None,
+            path: None,
         }
     }
 
@@ -62,6 +70,13 @@ impl Restore {
                 "`{}` is not a valid container name",
                 node_ops::shown(name)
             )));
+        }
+        if let Some(name) = self.of_store.as_ref().filter(|name| !is_plain_name(name)) {
+            let name = node_ops::shown(name);
+            return Err(usage(format!("`{name}` is not a valid resource name")));
+        }
+        if self.path.is_some() && self.containers.len() != 1 {
+            return Err(usage("--path needs exactly one container"));
         }
         let (mut survey, resource) = (Survey::take(hosts)?, self.resource.clone());
         survey.read_named(hosts, [])?;
@@ -78,7 +93,7 @@ impl Restore {
         if plan.is_refused() {
             return Ok(plan);
         }
-        for name in &self.containers {
+        for name in self.containers.iter().filter(|_| self.path.is_none()) {
             refuse_running_users(
                 &mut plan,
                 hosts.get(&active.name)?,
@@ -109,12 +124,10 @@ impl Restore {
     }
 
     fn select(&self, containers: Vec<String>, snapshot: Option<String>) -> Selection {
-        let settings = || Place::Settings(self.resource.clone());
+        let store = self.of_store.as_ref().unwrap_or(&self.resource);
+        let settings = || Place::Settings(store.clone());
         Selection {
-            place: self
-                .from
-                .as_ref()
-                .map_or_else(settings, |from| from.place(&self.resource)),
+            place: (self.from.as_ref()).map_or_else(settings, |from| from.place(store)),
             containers,
             snapshot,
         }
@@ -129,6 +142,23 @@ impl Restore {
     ) -> Result<()> {
         let (resource, node, is_all) = (&self.resource, &active.name, self.containers.is_empty());
         found.retain(|it| !is_all || !it.exists || it.is_unfinished);
+        let problem_of = |it: &Restorable| it.backup.problem.clone();
+        // With nothing to restore, the time or the name was probably mistyped.
+        if !is_all || found.iter().all(|it| it.backup.problem.is_some()) {
+            for problem in found.iter().filter_map(problem_of) {
+                let remedy = "`backup list` shows the backups, and `--snapshot TIME` selects one";
+                let error = failed(problem).remedy(remedy);
+                plan.finding(refusal(Code::SnapshotMissing, "the backups", &error));
+            }
+            if plan.is_refused() {
+                return Ok(());
+            }
+        }
+        if let (Some(path), [restorable]) = (&self.path, &found[..]) {
+            self.add_path(plan, node, restorable, path);
+            return Ok(());
+        }
+        self.refuse_second_instances(plan, survey, &found)?;
         // One backup that cannot be restored must not keep a whole cluster down.
         found.retain(|restorable| {
             let Some(left) = self.why_left_out(restorable).filter(|_| is_all) else {
@@ -169,25 +199,22 @@ impl Restore {
             .iter()
             .map(|it| &it.backup)
             .max_by_key(|it| &it.snapshot);
-        let newest_record = newest.and_then(|it| it.record.as_ref()).filter(|_| is_all);
-        // Otherwise `enable backups` would prune the former backups by the default policy.
-        if let Some((from, retention)) = self
-            .from
-            .as_ref()
-            .zip(newest_record.and_then(|it| it.retention.as_ref()))
-        {
+        let newest_record = newest
+            .and_then(|it| it.record.as_ref())
+            .filter(|_| is_all && self.of_store.is_none());
+        // Otherwise the former backups would be pruned by the default policy, or by the one that `create` has copied.
+        if let Some(retention) = newest_record.and_then(|it| it.retention.as_ref()) {
             let (path, store) = (backup_settings(resource), placement.resource(resource)?);
-            for node in change
-                .nodes
-                .iter_mut()
-                .filter(|it| store.has_data(&it.node.name))
-            {
-                if node.file(&path).is_none() {
-                    node.write(
-                        &path,
-                        Some(NamedFile::private(from.settings(store, retention)?)),
-                    );
-                }
+            let nodes = change.nodes.iter_mut();
+            for node in nodes.filter(|it| store.has_data(&it.node.name)) {
+                let text = match (node.file(&path), &self.from) {
+                    (None, Some(from)) => from.settings(store, retention)?,
+                    (Some(file), _) if facts.containers.is_empty() => {
+                        with_retention(&file.text(), retention)
+                    }
+                    _ => continue,
+                };
+                node.write(&path, Some(NamedFile::private(text)));
             }
         }
         change.add_to(plan, Activation::Reload);
@@ -245,9 +272,58 @@ impl Restore {
         Ok(())
     }
 
+    fn add_path(&self, plan: &mut Plan<'_>, node: &str, restorable: &Restorable, path: &Path) {
+        let (name, snapshot) = (&restorable.backup.container, &restorable.backup.snapshot);
+        if !restorable.exists {
+            let remedy = "restore the whole container, without --path";
+            plan.finding(Finding::error(
+                Code::ContainerMissing,
+                name,
+                "the store does not have it",
+                remedy,
+            ));
+        }
+        let call = call::RestorePath {
+            resource: self.resource.clone(),
+            selection: self.select(vec![name.clone()], Some(snapshot.clone())),
+            path: path.to_owned(),
+        };
+        let text = format!(
+            "restore {} in container {name} from {snapshot}",
+            node_ops::shown(path)
+        );
+        plan.act(node, "restore-path", text, Action::RestorePath(call));
+    }
+
+    /// A container must not run in two stores.
+    fn refuse_second_instances(
+        &self,
+        plan: &mut Plan<'_>,
+        survey: &Survey,
+        found: &[Restorable],
+    ) -> Result<()> {
+        let placement = survey.local().config.files.placement()?;
+        let is_other =
+            |it: &&Resource| Some(&it.name) == self.of_store.as_ref() && it.name != self.resource;
+        for store in placement.resources.iter().filter(is_other) {
+            let is_found = |name: &&String| found.iter().any(|it| it.backup.container == **name);
+            for name in store.containers.iter().map(|it| &it.name).filter(is_found) {
+                let problem = format!("it is still placed in {}", store.name);
+                let remedy = "move it with `failover move-container`, or remove it there first";
+                plan.finding(Finding::error(Code::ContainerExists, name, problem, remedy));
+            }
+        }
+        Ok(())
+    }
+
     /// What a restore of all containers reports instead of restoring this one.
     fn why_left_out(&self, restorable: &Restorable) -> Option<String> {
         let (resource, name) = (&self.resource, &restorable.backup.container);
+        if let Some(problem) = &restorable.backup.problem {
+            return Some(format!(
+                "container {name}: {problem}; `failover restore {resource} {name} --snapshot TIME` restores another backup"
+            ));
+        }
         if let Some(Finding {
             evidence, remedy, ..
         }) = restorable.outside_store.first()
@@ -261,7 +337,7 @@ impl Restore {
         ))
     }
 
-    /// All are stopped first, because they may share data. After a failure, each starts again: as it was, or restored.
+    /// The backups of those that run are downloaded before all are stopped, because they may share data. After a failure, each starts again: as it was, or restored.
     fn restore(&self, plan: &mut Plan<'_>, node: &str, facts: &Facts, due: &[&Restorable]) {
         let resource = &self.resource;
         let should_run = |name: &&String| {
@@ -281,6 +357,16 @@ impl Restore {
             }
         };
         start_on_failure(plan);
+        let is_early = |it: &&&Restorable| it.can_fetch && !running.is_empty();
+        for Restorable { backup, .. } in due.iter().filter(is_early) {
+            let (name, snapshot) = (&backup.container, &backup.snapshot);
+            let call = call::FetchBackup {
+                resource: resource.clone(),
+                selection: self.select(vec![name.clone()], Some(snapshot.clone())),
+            };
+            let text = format!("download {snapshot} of container {name}, unless the store has it");
+            plan.call(node, "fetch-backup", text, call);
+        }
         for name in &running {
             let stop = Action::operate(resource, Request::stop_container(name));
             plan.act(

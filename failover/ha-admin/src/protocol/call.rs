@@ -8,6 +8,7 @@ use std::time::Duration;
 use ha_container::export::Export;
 use ha_failover::agent::ResourceStatus;
 use ha_failover::disarmed::Mode;
+use ha_failover::placement::MacAddress;
 use ha_failover::{Finding, Request};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -16,8 +17,8 @@ use super::{
     AuxiliaryFile, BACKUP_TIMEOUT, CommandOutput, Conversion, DiskInfo, EtcdLogin, EtcdMember,
     EtcdRequest, NodeConfig, Restorable, ZeroProgress,
 };
-use crate::model::backup_program::{self, MoveState, MoveStep, Selection};
-use crate::model::blueprint::{self, CreateContainer, Inspection};
+use crate::model::backup_program::{self, MoveState, MoveStep, Restored, Selection};
+use crate::model::blueprint::{self, CreateContainer, Inspection, InterfaceAddress};
 use crate::model::examination::{self, Examination};
 use crate::model::files::Files;
 use crate::model::generation::Generation;
@@ -189,8 +190,19 @@ calls! {
     /// [`TestTarget`] for a key that the [`ForcedCommand`] confines.
     ProbeTarget { ssh: Vec<String>, dir: String } -> ();
     FindBackups { resource: String, selection: Selection } -> Vec<Restorable>;
+    /// Downloads the backup of the one selected container, which may still run.
+    FetchBackup { resource: String, selection: Selection } -> ();
     /// Restores the one selected container, and leaves it stopped until [`FinishContainer`].
     RestoreContainer { resource: String, selection: Selection } -> Vec<String>;
+    /// The reply has the remarks, and what the result lacks.
+    RestorePath { resource: String, selection: Selection, path: PathBuf } -> Restored;
+    /// Copies the one selected container, and leaves the copy stopped. `network` is for its first interface.
+    CloneContainer {
+        resource: String,
+        selection: Selection,
+        name: String,
+        network: Option<(InterfaceAddress, MacAddress)>
+    } -> Vec<String>;
     /// Writes the configuration of a lost cluster into the store.
     KeepConfiguration { resource: String, text: String } -> Vec<String>;
     /// The reply also says whether an interrupted conversion has stopped the container.
@@ -255,6 +267,9 @@ impl Call {
             | Call::TestFenceDevices(_)
             | Call::Examine(_) => minutes(30),
             Call::BackUp(_)
+            | Call::FetchBackup(_)
+            | Call::RestorePath(_)
+            | Call::CloneContainer(_)
             | Call::RestoreContainer(_)
             | Call::ConvertRoot(_)
             | Call::Move(_)

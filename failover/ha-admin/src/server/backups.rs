@@ -12,7 +12,7 @@ use ha_node::state::backups::Recorder;
 use node_ops::program::{self, Ended, Ran};
 use serde::de::DeserializeOwned;
 
-use super::container::{RESTORED, UNFINISHED};
+use super::container::{self, RESTORED, UNFINISHED};
 use super::local::Local;
 use super::services;
 use crate::base::error::{Context, failed};
@@ -20,7 +20,7 @@ use crate::base::ssh::quoted;
 use crate::base::system;
 use crate::model::backup_program::{Backup, Place, Request, Restored, Selection};
 use crate::model::named::BACKUP_JOBS;
-use crate::protocol::{BACKUP_TIMEOUT, Restorable};
+use crate::protocol::{BACKUP_TIMEOUT, Restorable, call};
 
 /// In the store's top directory.
 const FORMER_CONFIGURATION: &str = ".ha-failover/former-configuration.txt";
@@ -150,6 +150,7 @@ pub(super) fn find(local: &Local, resource: &str, selection: Selection) -> Resul
         }
         Restorable {
             outside_store,
+            can_fetch: true,
             has_failed: failure_marker(mount, &backup.container).exists(),
             exists: home.symlink_metadata().is_ok(),
             is_unfinished: [UNFINISHED, RESTORED]
@@ -160,6 +161,12 @@ pub(super) fn find(local: &Local, resource: &str, selection: Selection) -> Resul
     };
     let all: Vec<Backup> = ask(local, &Request::Describe(selection))?;
     Ok(all.into_iter().map(restorable).collect())
+}
+
+pub(super) fn fetch(local: &Local, resource: &str, selection: Selection) -> Result<()> {
+    let cluster = local.cluster()?;
+    let lxcpath = cluster.placement().resource(resource)?.lxcpath.clone();
+    ask(local, &Request::Fetch(selection, lxcpath))
 }
 
 /// Exists after a failed restore of a container that the store lacks.
@@ -190,6 +197,11 @@ pub(super) fn restore(local: &Local, resource: &str, selection: Selection) -> Re
     })?;
     // It rarely exists.
     let _ = std::fs::remove_file(marker);
+    mark_unfinished(&lxcpath.join(name), restored)
+}
+
+/// Keeps what the container lacks for [`FinishContainer`](call::FinishContainer), and returns the remarks.
+fn mark_unfinished(home: &Path, restored: Restored) -> Result<Vec<String>> {
     let mark = |home: Dir| {
         home.replace(RESTORED, b"", 0o600, None)?;
         home.replace(
@@ -199,10 +211,38 @@ pub(super) fn restore(local: &Local, resource: &str, selection: Selection) -> Re
             None,
         )
     };
-    Dir::open(lxcpath.join(name))
-        .and_then(mark)
-        .context("cannot write to the store")?;
+    (Dir::open(home).and_then(mark)).context("cannot write to the store")?;
     Ok(restored.notes)
+}
+
+pub(super) fn restore_path(
+    local: &Local,
+    resource: &str,
+    selection: Selection,
+    path: PathBuf,
+) -> Result<Restored> {
+    let cluster = local.cluster()?;
+    let lxcpath = cluster.placement().resource(resource)?.lxcpath.clone();
+    ask(local, &Request::RestorePath(selection, lxcpath, path))
+}
+
+/// Returns remarks.
+pub(super) fn clone(local: &Local, call: call::CloneContainer) -> Result<Vec<String>> {
+    let (node, name) = (local.cluster()?.node(&call.resource)?, call.name);
+    let lxcpath = node.resource().lxcpath.clone();
+    let home = lxcpath.join(&name);
+    if home.symlink_metadata().is_ok() {
+        return Err(failed(format!("{} already exists", home.display())));
+    }
+    (node.operation().keep_stopped(&name)).context("cannot write to the store")?;
+    let mut restored: Restored = ask(local, &Request::Clone(call.selection, lxcpath, name))?;
+    if let Some((address, mac)) = call.network {
+        let replaced = container::readdress(&home, address, mac)?;
+        restored
+            .notes
+            .retain(|note| !replaced.iter().any(|it| note.contains(it)));
+    }
+    mark_unfinished(&home, restored)
 }
 
 pub(super) fn keep_configuration(local: &Local, resource: &str, text: &str) -> Result<Vec<String>> {

@@ -8,8 +8,10 @@ pub(super) mod export;
 mod guest;
 pub(super) mod limits;
 pub(super) mod listing;
+mod readdress;
 mod template;
 
+pub(super) use self::readdress::readdress;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
@@ -40,7 +42,7 @@ pub(super) fn host() -> Result<ContainerHost> {
     let bridges = links.into_iter().filter(|link| link.is_bridge());
     Ok(ContainerHost {
         bridges: bridges.map(|link| link.name).collect(),
-        first_ids: config::first_ids(),
+        first_ids: ha_container::id_range::first_ids(),
         is_confined: true,
         reads_exports: true,
     })

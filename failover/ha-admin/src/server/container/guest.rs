@@ -1,14 +1,21 @@
 //! Adapts the files inside a new container.
 
 use std::io::ErrorKind;
+use std::path::Path;
 
+use bounded_read::Limit;
 use confined_fs::Dir;
 use ha_container::identity;
 use ha_failover::Result;
 use lxc_rs::ConfigFile;
 
 use crate::base::error::{Context, failed};
-use crate::model::blueprint::{ContainerNetwork, ContainerSource, CreateContainer};
+use crate::model::blueprint::{
+    ContainerNetwork, ContainerSource, CreateContainer, InterfaceAddress,
+};
+
+const NETWORKD_DIR: &str = "etc/systemd/network";
+const NETWORKD_FILE: &str = "00-eth0.network";
 
 /// Whether the source has systemd. Of a template that is a guess.
 pub(super) fn has_systemd(new: &CreateContainer) -> bool {
@@ -80,12 +87,31 @@ fn adapt(root: &Dir, new: &CreateContainer) -> ha_container::Result<()> {
     match &new.network {
         Some(network) if !network.addresses.is_empty() => Ok(write(
             root,
-            "etc/systemd/network",
-            "00-eth0.network",
+            NETWORKD_DIR,
+            NETWORKD_FILE,
             &networkd(network),
         )?),
         _ => Ok(()),
     }
+}
+
+/// Changes the addresses that [`customize`] has written for the original of a clone.
+pub(super) fn replace_addresses(
+    root: &Dir,
+    replaced: &[String],
+    new: InterfaceAddress,
+) -> confined_fs::Result<()> {
+    let Ok(file) = root.inode(Path::new(NETWORKD_DIR).join(NETWORKD_FILE)) else {
+        return Ok(());
+    };
+    let Some(Ok(text)) = file.read(Limit::CONFIG.bytes())?.map(String::from_utf8) else {
+        return Ok(());
+    };
+    let text = replaced.iter().fold(text, |text, old| {
+        text.replace(&format!("Address={old}\n"), &format!("Address={new}\n"))
+    });
+    let dir = root.dir(NETWORKD_DIR)?;
+    dir.replace(NETWORKD_FILE, text.as_bytes(), 0o644, Some(file.owner()))
 }
 
 /// Images run systemd-networkd with DHCP, which would remove the addresses that LXC has set.

@@ -6,10 +6,14 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use bounded_read::Limit;
 use ha_admin::backup_program::{self, Backup, Place, Request, Restored, Selection};
-use ha_backup::{Backups, Description, RestoreSource, SnapshotOptions, Target};
+use ha_backup::{
+    Backups, Description, Event, Observer, RestoreReport, RestoreSource, SnapshotOptions, Target,
+    clone_container,
+};
 use ha_failover::placement::DEFAULT_PATH;
 use serde::Serialize;
 
+use crate::cli::THAW_HELPER;
 use crate::render::{self, Output};
 use crate::scheduled;
 use crate::settings::Settings;
@@ -52,33 +56,75 @@ fn reply() -> Result<String> {
             containers,
             snapshot,
         }) => {
-            let all = Backups::on(target(place)?)
-                .select(containers)
-                .describe(snapshot.as_deref())?;
-            encode(Vec::from_iter(all.into_iter().map(backup)))
+            let backups = Backups::on(target(place)?).select(containers);
+            let all = backups.describe_each(snapshot.as_deref())?.into_iter();
+            encode(Vec::from_iter(all.map(|(container, found)| {
+                let unusable = |error| Backup {
+                    container,
+                    problem: Some(format!("{error:#}")),
+                    ..Backup::default()
+                };
+                found.map_or_else(unusable, backup)
+            })))
         }
-        Request::Restore(
-            Selection {
-                place,
-                containers,
-                snapshot,
-            },
-            lxcpath,
-        ) => {
-            let source = RestoreSource::new(
-                containers.first().context("no container")?,
-                snapshot.as_deref(),
-            );
-            let mut warnings = Vec::new();
-            let mut observer =
-                |event: &ha_backup::Event| warnings.extend(crate::progress::warning(event));
-            let report = Backups::on(target(place)?).replace(source, lxcpath, &mut observer)?;
-            encode(Restored {
-                notes: [warnings, report.remarks()].concat(),
-                omitted: report.omitted,
+        Request::Fetch(selection, lxcpath) => {
+            let backups = nearest(&selection, &lxcpath)?;
+            encode(backups.fetch(source(&selection)?, lxcpath, &mut ())?)
+        }
+        Request::Restore(selection, lxcpath) => restored(|observer| {
+            let backups = nearest(&selection, &lxcpath)?;
+            Ok(backups.replace(source(&selection)?, lxcpath, observer)?)
+        }),
+        Request::RestorePath(selection, lxcpath, path) => restored(|observer| {
+            let backups = nearest(&selection, &lxcpath)?;
+            Ok(backups.restore_path(source(&selection)?, lxcpath, path, observer)?)
+        }),
+        Request::Clone(selection, lxcpath, name) if selection.snapshot.is_some() => {
+            restored(|observer| {
+                let backups = nearest(&selection, &lxcpath)?;
+                Ok(backups.restore(source(&selection)?, lxcpath, &name, observer)?)
             })
         }
+        Request::Clone(selection, lxcpath, name) => restored(|observer| {
+            let options = SnapshotOptions::default().thaw_helper(["/proc/self/exe", THAW_HELPER]);
+            let original = (&*lxcpath, container(&selection)?);
+            Ok(clone_container(original, &name, &options, observer)?)
+        }),
     }
+}
+
+/// Runs a restore, and returns the reply.
+fn restored(restore: impl FnOnce(&mut dyn Observer) -> Result<RestoreReport>) -> Result<String> {
+    let mut warnings = Vec::new();
+    let report = restore(&mut |event: &Event| warnings.extend(crate::progress::warning(event)))?;
+    encode(Restored {
+        notes: [warnings, report.remarks()].concat(),
+        omitted: report.omitted,
+    })
+}
+
+fn container(selection: &Selection) -> Result<&str> {
+    Ok(selection.containers.first().context("no container")?)
+}
+
+fn source(selection: &Selection) -> Result<RestoreSource<'_>> {
+    Ok(RestoreSource::new(
+        container(selection)?,
+        selection.snapshot.as_deref(),
+    ))
+}
+
+/// The target, with the snapshots that were sent to it if those are in the store of `lxcpath`.
+fn nearest(selection: &Selection, lxcpath: &Path) -> Result<Backups> {
+    let backups = Backups::on(target(selection.place.clone())?);
+    let Place::Settings(name) = &selection.place else {
+        return Ok(backups);
+    };
+    let settings = Settings::load(name)?;
+    Ok(match lxcpath.starts_with(settings.dir("STORE")?) {
+        true => backups.sent_from(settings.dir("SNAPSHOTS")?),
+        false => backups,
+    })
 }
 
 fn backup(found: Description) -> Backup {
@@ -89,6 +135,7 @@ fn backup(found: Description) -> Backup {
         container: found.container,
         snapshot: found.snapshot,
         needs: found.needs,
+        problem: None,
         host_mounts: (found.host_mounts.iter())
             .map(|entry| entry.to_line().to_string_lossy().into_owned())
             .collect(),

@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use ha_admin::backup_program::{Move, MoveState, MoveStep, Store};
 use ha_backup::migration::{Arrival, Departure, Obstacle, Paths, Stage, move_backups};
 use ha_node::node::{relocated_snapshot_record, snapshot_directory};
+use ha_node::state::backups::Outcome;
 use node_ops::paths::resolve;
 
 use crate::admin::encode;
@@ -111,10 +112,14 @@ fn rename_on_target(what: &Move) -> Result<()> {
     }
     let (old, repository) = (scheduled::target(&from)?, from.dir("SNAPSHOTS")?);
     let new = scheduled::target(&Settings::load(&what.to.resource)?)?;
-    Ok(move_backups(
-        &what.container,
-        repository.as_ref(),
-        &old,
-        &new,
-    )?)
+    let moved = move_backups(&what.container, repository.as_ref(), &old, &new);
+    if let Err(error) = &moved {
+        let text = format!(
+            "the backups of {} are left to the next send: {error:#}",
+            what.container
+        );
+        // Only the node that has the store records it.
+        let _ = scheduled::recorder(&from, Job::Send)?.finished(&Outcome::Failed(text));
+    }
+    Ok(moved?)
 }

@@ -65,6 +65,14 @@ impl Output {
         }
     }
 
+    /// Adds the lines or the failure of further work.
+    pub(crate) fn add(&mut self, work: anyhow::Result<Vec<String>>) {
+        match work {
+            Ok(lines) => self.lines.extend(lines),
+            Err(error) => self.fail(&error),
+        }
+    }
+
     pub(crate) fn fail(&mut self, error: &anyhow::Error) {
         self.failed = true;
         self.errors.push(format!("{error:#}"));
@@ -315,6 +323,9 @@ pub(crate) fn status(reports: &[StatusReport], as_metrics: bool) -> Output {
                 None => "restore never tested",
             };
             let state = match (status.stale, status.removed) {
+                (true, _) if let Some(damage) = &status.damage => {
+                    &format!("DAMAGED: {}; ", shown(damage))
+                }
                 (true, _) => "TOO OLD: ",
                 (false, true) => "container removed; ",
                 (false, false) => "",

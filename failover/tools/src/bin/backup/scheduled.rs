@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Parser, ValueEnum};
-use ha_backup::Repository;
+use ha_backup::{Backups, ErrorKind, Repository};
 use ha_failover::placement::{DEFAULT_PATH, Placement, parse_duration};
 use ha_node::state::backups::Recorder;
 use nix::fcntl::{Flock, FlockArg};
@@ -55,9 +55,7 @@ fn run_if_mounted(job: Job, name: &str, execute: Execute<'_>) -> Result<Output> 
     if !is_mounted(&settings)? {
         return Ok(render::not_mounted(&store));
     }
-    let max_age = max_age(&settings, job);
-    let recorded_age = *max_age.as_ref().unwrap_or(&job.default_max_age());
-    let recorder = Recorder::new(store.as_ref(), &settings.name(), job.name(), recorded_age);
+    let recorder = recorder(&settings, job)?;
     // A store that is full or read-only must still be backed up. The job then becomes overdue.
     let warn = |result: ha_failover::Result<()>| {
         if let Err(error) = result {
@@ -68,7 +66,7 @@ fn run_if_mounted(job: Job, name: &str, execute: Execute<'_>) -> Result<Output> 
     };
     warn(recorder.started());
     let mut output = run_job(&settings, job, execute).unwrap_or_else(|e| render::failure(&e));
-    if let Err(error) = &max_age {
+    if let Err(error) = &max_age(&settings, job) {
         output.fail(error);
     }
     // A target that has just stalled would take as long again.
@@ -81,6 +79,17 @@ fn run_if_mounted(job: Job, name: &str, execute: Execute<'_>) -> Result<Output> 
     }
     warn(recorder.finished(&output.outcome()));
     Ok(output)
+}
+
+pub(crate) fn recorder(settings: &Settings, job: Job) -> Result<Recorder> {
+    let max_age = max_age(settings, job).unwrap_or(job.default_max_age());
+    let store = settings.dir("STORE")?;
+    Ok(Recorder::new(
+        store.as_ref(),
+        &settings.name(),
+        job.name(),
+        max_age,
+    ))
 }
 
 /// A timer may fire while the same job runs outside its unit, as the first backup does.
@@ -132,6 +141,9 @@ fn has_nothing_to_do(settings: &Settings, job: Job) -> Result<bool> {
 fn run_job(settings: &Settings, job: Job, execute: Execute<'_>) -> Result<Output> {
     let mut command = command(settings, job)?;
     if has_nothing_to_do(settings, job)? {
+        if job == Job::Send {
+            snapshots(settings)?.send_departures(&target(settings)?)?;
+        }
         return Ok(render::no_containers(&settings.dir("STORE")?));
     }
     if let Command::RestoreTest {
@@ -146,19 +158,60 @@ fn run_job(settings: &Settings, job: Job, execute: Execute<'_>) -> Result<Output
             return test_target(settings, command, execute);
         }
     }
-    Ok(execute(&command).unwrap_or_else(|error| render::error(&error)))
+    let mut output = execute(&command).unwrap_or_else(|error| render::error(&error));
+    if job == Job::Send && !output.has_stalled() {
+        output.add(make_room(settings));
+    }
+    Ok(output)
 }
 
-/// Runs the restore test of the store's snapshots, `local`, with the target's copies instead.
+fn snapshots(settings: &Settings) -> Result<Repository> {
+    Ok(Repository::new(settings.dir("SNAPSHOTS")?).select(settings.words("CONTAINERS")?))
+}
+
+/// Returns a line for each snapshot that has given way.
+fn make_room(settings: &Settings) -> Result<Vec<String>> {
+    // A prune must not decide about the same snapshots meanwhile.
+    let _turn = await_turn(Job::Prune, &settings.name());
+    let deleted = snapshots(settings)?.make_room(&target(settings)?)?;
+    Ok(Vec::from_iter(deleted.iter().map(|(container, name)| {
+        let container = shown(container);
+        format!(
+            "{container}: deleted {name} from the store, which is short of space; the target has it"
+        )
+    })))
+}
+
+/// Runs the restore test of the store's snapshots, `local`, with the target's copies instead. It first checks all their
+/// stream files.
 fn test_target(settings: &Settings, local: Command, execute: Execute<'_>) -> Result<Output> {
-    let mut test = local;
-    if let (Command::RestoreTest { source, .. }, Command::Send { target, .. }) =
-        (&mut test, command(settings, Job::Send)?)
+    let (mut test, mut containers) = (local, Vec::new());
+    if let (
+        Command::RestoreTest {
+            source,
+            containers: tested,
+            ..
+        },
+        Command::Send { target, .. },
+    ) = (&mut test, command(settings, Job::Send)?)
     {
+        containers.clone_from(tested);
         source.from = target.to;
         source.host = Host::from(&target.options);
     }
-    Ok(execute(&test).unwrap_or_else(|error| render::error(&error)))
+    let backups = Backups::on(cached_target(settings)?).select(containers);
+    let checked = backups.check_streams();
+    let mut output = match checked {
+        Err(error) if error.kind() == ErrorKind::Stalled => return Ok(render::error(&error)),
+        _ => execute(&test).unwrap_or_else(|error| render::error(&error)),
+    };
+    output.add(checked.map(|()| Vec::new()).map_err(Into::into));
+    Ok(output)
+}
+
+/// The target, with what the store remembers of its files.
+pub(crate) fn cached_target(settings: &Settings) -> Result<ha_backup::Target> {
+    Ok(target(settings)?.cached_in(settings.dir("SNAPSHOTS")?))
 }
 
 pub(crate) fn target(settings: &Settings) -> Result<ha_backup::Target> {

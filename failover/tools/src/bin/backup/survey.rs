@@ -33,7 +33,7 @@ pub(crate) fn record(settings: &Settings) -> Result<Option<StatusReport>> {
 }
 
 fn look(settings: &Settings, inventory: &mut Inventory) -> Result<Option<StatusReport>> {
-    let backups = Backups::on(scheduled::target(settings)?);
+    let backups = Backups::on(scheduled::cached_target(settings)?);
     inventory.selection = settings.words("CONTAINERS")?;
     let report = match backups.status(None) {
         Err(error)
@@ -65,9 +65,17 @@ fn stored(status: &BackupStatus) -> Option<StoredBackup> {
         i64::try_from(last.time.duration_since(UNIX_EPOCH).ok()?.as_secs()).ok()
     };
     let omitted = status.omitted.iter().cloned();
-    let (outside, omitted) = omitted.partition(|it| status.outside.contains(it));
+    let (outside, mut omitted): (_, Vec<_>) = omitted.partition(|it| status.outside.contains(it));
+    omitted.extend(
+        status
+            .damage
+            .iter()
+            .map(|it| format!("its latest state, in {it}")),
+    );
+    let taken = status.newest.as_ref().and_then(seconds);
     Some(StoredBackup {
-        taken: seconds(status.newest.as_ref()?)?,
+        // A container whose backups are all damaged must not pass for one that awaits its first.
+        taken: taken.or(status.damage.as_ref().map(|_| 0))?,
         tested: status.tested.as_ref().and_then(seconds),
         outside,
         omitted,

@@ -87,12 +87,27 @@ pub(crate) fn run(cli: &Cli, command: &AdminCommand, dry_run: bool) -> Result<u8
             containers,
             from,
             snapshot,
+            of_store,
+            path,
             login,
         } => {
             let mut restore = ha_admin::Restore::new(resource);
             (restore.containers, restore.from, restore.snapshot) =
                 (containers.clone(), from.clone(), snapshot.clone());
+            (restore.of_store, restore.path) = (of_store.clone(), path.clone());
             finish(restore.plan(&context(cli, login)?.connect()?))
+        }
+        AdminCommand::Clone {
+            resource,
+            container,
+            name,
+            snapshot,
+            address,
+            login,
+        } => {
+            let mut clone = ha_admin::CloneContainer::new(resource, container, name);
+            (clone.snapshot, clone.address) = (snapshot.clone(), *address);
+            finish(clone.plan(&context(cli, login)?.connect()?))
         }
         AdminCommand::SupportBundle { output, login } => {
             let default = format!("support-bundle-{}.tar.gz", crate::snapshots::name_of_now());

@@ -79,6 +79,7 @@ const GROUPS: [Group; 7] = [
             ("stop-container", "stop one container and keep it stopped"),
             ("start-container", "start a stopped container"),
             ("remove-container", "remove a container from the cluster"),
+            ("clone", "make a stopped copy of a container"),
             ("convert-container", "make a container fit for backups"),
             ("restore", "bring containers back from their backups"),
             ("snapshot", "take a snapshot of a container"),

@@ -97,6 +97,29 @@ pub(crate) enum AdminCommand {
         /// The backup, as `backup list` names it [default: the newest].
         #[arg(long, value_name = "TIME")]
         snapshot: Option<String>,
+        /// The store that has made the backups [default: this one].
+        #[arg(long, value_name = "RESOURCE")]
+        of_store: Option<String>,
+        /// Only this file or directory of the one container, which keeps running. The present one is kept beside it.
+        #[arg(long)]
+        path: Option<PathBuf>,
+        #[command(flatten)]
+        login: Login,
+    },
+    /// Copy a container with its mounted data. The copy has its own MAC address, and stays stopped until it is started.
+    Clone {
+        /// The resource.
+        resource: String,
+        /// The original.
+        container: String,
+        /// The name of the copy.
+        name: String,
+        /// Copy this backup, as `backup list` names it [default: the container as it is now].
+        #[arg(long, value_name = "TIME")]
+        snapshot: Option<String>,
+        /// A static address in place of the original's, such as 10.1.0.21/24.
+        #[arg(long)]
+        address: Option<ha_admin::InterfaceAddress>,
         #[command(flatten)]
         login: Login,
     },

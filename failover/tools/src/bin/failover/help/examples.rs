@@ -71,6 +71,10 @@ const EXAMPLES: &[(&str, &str)] = &[
         "remove-container",
         "failover remove-container r0 db --erase \"Ann: replaced by db2\"",
     ),
+    (
+        "clone",
+        "failover clone r0 db db-test --address 10.1.0.21/24",
+    ),
     ("convert-container", "failover convert-container r0 db"),
     (
         "restore",
