@@ -50,11 +50,11 @@ rules() {
     forbid 'a file is created or overwritten through a symbolic link' \
         '!tests && /File::create\(|fs::write\(|\.create\(true\)/ { found() }' 'btrfs-ops/src/*.rs' 'lxc-rs/src/*.rs' || failed=1
     # These read and write what a container or an archive controls. Only `Dir::open` and `Subvolume::open` take a path.
-    # outside.rs only looks at the node's own paths.
+    # outside.rs and id_range.rs only look at the node's own paths.
     forbid 'files of a container are reached by a path; use confined-fs' \
         '!tests && /(^|[^_a-z])fs::[a-z]|File::(open|options|create)|OpenOptions|files::(replace|open|create|Replacement)|_path\(.*Options|l?chown\(|\.(exists|canonicalize|symlink_metadata|read_dir|read_link)\(\)/ &&
             !/^use / { found() }' \
-        'failover/ha-container/src/*.rs' ':!failover/ha-container/src/'{usage,outside,archive/input}.rs lxc-rs/src/{shift,tree}.rs \
+        'failover/ha-container/src/*.rs' ':!failover/ha-container/src/'{usage,outside,id_range,archive/input}.rs lxc-rs/src/{shift,tree}.rs \
         btrfs-ops/src/nested.rs 'failover/ha-node/src/node/snapshots/*.rs' failover/ha-node/src/node/containers/{create,delete}.rs \
         failover/ha-admin/src/server/container{,/guest}.rs 'failover/ha-backup/src/restore*.rs' failover/ha-backup/src/{collect,parts,staging}.rs || failed=1
     named_tests_exist || failed=1

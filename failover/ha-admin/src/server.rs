@@ -186,6 +186,9 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         Call::RestorePath(call) => answer(call, |it| {
             backups::restore_path(local, &it.resource, it.selection, it.path)
         }),
+        Call::InspectClone(call) => {
+            answer(call, |it| container::inspect_clone(&local.cluster()?, &it))
+        }
         Call::CloneContainer(call) => answer(call, |it| backups::clone(local, it)),
         Call::KeepConfiguration(call) => answer(call, |it| {
             backups::keep_configuration(local, &it.resource, &it.text)

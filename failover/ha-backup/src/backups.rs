@@ -50,7 +50,7 @@ impl Backups {
     }
 
     /// Names the repository from which the backups were sent. A restore takes a snapshot from there if it
-    /// can, which needs neither a download nor room for a second copy.
+    /// can, which needs neither a download nor room for a second copy. A snapshot that is named need not be on the target.
     #[must_use]
     pub fn sent_from(mut self, repository: impl Into<PathBuf>) -> Self {
         self.snapshots = Some(repository.into());
@@ -87,8 +87,8 @@ impl Backups {
         name: &str,
         observer: &mut dyn Observer,
     ) -> Result<RestoreReport> {
-        self.with_nearest(source, None, |repository, source| {
-            repository.restore(source, lxcpath, name, observer)
+        self.with_nearest(source, lxcpath.as_ref(), |repository, source| {
+            repository.restore(source, &lxcpath, name, observer)
         })
     }
 
@@ -106,7 +106,7 @@ impl Backups {
         path: impl AsRef<Path>,
         observer: &mut dyn Observer,
     ) -> Result<RestoreReport> {
-        self.with_nearest(source, None, |repository, source| {
+        self.with_nearest(source, lxcpath.as_ref(), |repository, source| {
             repository.restore_path(source, (lxcpath.as_ref(), path.as_ref()), observer)
         })
     }
@@ -124,18 +124,23 @@ impl Backups {
         observer: &mut dyn Observer,
     ) -> Result<RestoreReport> {
         let lxcpath = lxcpath.as_ref();
-        let download = fetched::directory(lxcpath, source.container());
-        let replaced = self.with_nearest(source, Some(&download), |repository, source| {
-            repository.replace(source, lxcpath, observer)
-        });
-        if download.exists() {
+        let download = Repository::new(fetched::directory(lxcpath, source.container()));
+        let replaced = match source.snapshot() {
+            Some(name) if download.has(source.container(), name) => {
+                download.replace(source, lxcpath, observer)
+            }
+            _ => self.with_nearest(source, lxcpath, |repository, source| {
+                repository.replace(source, lxcpath, observer)
+            }),
+        };
+        if download.path().exists() {
             // A later snapshot run deletes what stays.
             let _ = fetched::discard(lxcpath, source.container());
         }
         replaced
     }
 
-    /// Downloads what [`replace`](Self::replace) will need, while the container may still run. An unused download is
+    /// Downloads or checks what [`replace`](Self::replace) will need for a named snapshot, while the container may still run. An unused download is
     /// deleted by a snapshot or restore after an hour.
     ///
     /// # Errors
@@ -147,13 +152,12 @@ impl Backups {
         lxcpath: impl AsRef<Path>,
         observer: &mut dyn Observer,
     ) -> Result<()> {
-        let (target, near) = (
-            self.repository(),
-            self.snapshots.as_ref().map(Repository::new),
-        );
-        match near.and_then(|it| it.has_copy(source, &target)) {
-            Some(_) => Ok(()),
-            None => target.fetch(source, lxcpath.as_ref(), observer),
+        let (lxcpath, container) = (lxcpath.as_ref(), source.container());
+        match self.sender(source) {
+            Some((sender, name)) if sender.can_share((container, &name), lxcpath) => {
+                fetched::note_as_read(lxcpath, (container, &name))
+            }
+            _ => self.repository().fetch(source, lxcpath, observer),
         }
     }
 
@@ -191,7 +195,12 @@ impl Backups {
         snapshot: Option<&str>,
     ) -> Result<Vec<(String, Result<Description>)>> {
         let repository = self.repository();
-        let describe = |name: &str| repository.describe(RestoreSource::new(name, snapshot));
+        let describe = |name: &str| match self.sender(RestoreSource::new(name, snapshot)) {
+            Some((sender, time)) if sender.has(name, &time) => {
+                sender.describe(RestoreSource::new(name, Some(&time)))
+            }
+            _ => repository.describe(RestoreSource::new(name, snapshot)),
+        };
         let (current, candidates) = match self.selection.is_empty() {
             true => (repository.current_containers()?, repository.containers()?),
             false => (self.selection.clone(), self.selection.clone()),
@@ -245,20 +254,31 @@ impl Backups {
         self.repository().test_restore(lxcpath, options, observer)
     }
 
-    /// Calls `restore` with the first that has the snapshot: the sender's repository, the `download`, or the target.
+    /// The sender's repository, and the name of the snapshot that `source` means. Only the target knows its newest.
+    fn sender(&self, source: RestoreSource<'_>) -> Option<(Repository, String)> {
+        let sender = Repository::new(self.snapshots.as_ref()?);
+        let newest = || {
+            let mut all = self.repository().entries(source.container()).ok()?;
+            all.retain(|entry| !entry.is_absent());
+            Some(all.pop().filter(|entry| !entry.is_in_future())?.name)
+        };
+        let name = source.snapshot().map(str::to_owned).or_else(newest)?;
+        Some((sender, name))
+    }
+
+    /// Calls `restore` with the sender's repository if that has the snapshot intact, and otherwise with the target.
     fn with_nearest(
         &self,
         source: RestoreSource<'_>,
-        download: Option<&PathBuf>,
+        lxcpath: &Path,
         restore: impl FnOnce(&Repository, RestoreSource<'_>) -> Result<RestoreReport>,
     ) -> Result<RestoreReport> {
-        let target = self.repository();
-        let mut near = self.snapshots.iter().chain(download).map(Repository::new);
-        match near.find_map(|it| Some((it.has_copy(source, &target)?, it))) {
-            Some((name, copy)) => {
-                restore(&copy, RestoreSource::new(source.container(), Some(&name)))
+        let container = source.container();
+        match self.sender(source) {
+            Some((sender, name)) if sender.can_share((container, &name), lxcpath) => {
+                restore(&sender, RestoreSource::new(container, Some(&name)))
             }
-            None => restore(&target, source),
+            _ => restore(&self.repository(), source),
         }
     }
 

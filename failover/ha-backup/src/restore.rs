@@ -61,6 +61,10 @@ impl<'a> RestoreSource<'a> {
         self.container
     }
 
+    pub(crate) fn snapshot(&self) -> Option<&'a str> {
+        self.snapshot
+    }
+
     fn find<'e>(&self, dir: &Path, all: &'e [Entry], purpose: Purpose) -> Result<&'e Entry> {
         // A test replaces nothing, so a wrong clock need not stop it.
         let counts =

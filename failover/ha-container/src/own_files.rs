@@ -68,6 +68,15 @@ pub struct Saved {
     pub unused: Vec<PathBuf>,
 }
 
+/// Resolves the symbolic links in a path that only an operator can have made, and leaves those that a container can.
+///
+/// # Errors
+///
+/// If the mount table cannot be read.
+pub fn resolve_trusted(usage: &Usage, neighbours: &Neighbours, path: &Path) -> Result<PathBuf> {
+    Ok(Links::new(&[usage], neighbours, &mounts::table()?).resolve(path))
+}
+
 /// Reads the files that a container's configuration names. No link is followed that a container may have made.
 ///
 /// # Errors

@@ -4,11 +4,9 @@ use ha_failover::placement::is_plain_name;
 use ha_failover::{Code, Finding, Result};
 
 use crate::action::Action;
-use crate::base::error::usage;
+use crate::base::error::{refusal, usage};
 use crate::model::backup_program::{Place, Selection};
-use crate::model::blueprint::{
-    ContainerNetwork, ContainerSource, CreateContainer, InterfaceAddress, derived_mac,
-};
+use crate::model::blueprint::{ContainerSource, CreateContainer, InterfaceAddress, derived_mac};
 use crate::plan::Plan;
 use crate::planners::change::{Activation, Change};
 use crate::planners::containers::active_store;
@@ -74,19 +72,29 @@ impl CloneContainer {
                 remedy,
             ));
         }
+        let inspect = call::InspectClone {
+            resource: resource.clone(),
+            container: container.clone(),
+            name: name.clone(),
+        };
+        let mut network = match hosts.get(&active.name)?.call(inspect) {
+            Ok(network) => network,
+            Err(error) => {
+                plan.finding(refusal(Code::ContainerState, name, &error));
+                return Ok(plan);
+            }
+        };
+        network.mac = Some(derived_mac(
+            facts.ledger.fsid.as_ref().unwrap_or(resource),
+            name,
+        ));
         // Only its entry in the placement is made from this. The original's health check may name the original's address.
         let mut entry =
             CreateContainer::new(resource, name, ContainerSource::Directory("/".into()));
-        entry.network = None;
-        let mac = derived_mac(facts.ledger.fsid.as_ref().unwrap_or(resource), name);
         if let Some(address) = self.address {
-            let original = placed.iter().find(|it| it.name == *container);
-            let bridge = original.and_then(|it| Some(it.addresses.first()?.bridge.clone()));
-            if bridge.is_none() {
-                let (problem, remedy) = (
-                    "the placement has no address of it to replace",
-                    "leave --address out",
-                );
+            if network.bridge.is_none() {
+                let (problem, remedy) =
+                    ("its first interface is on no bridge", "leave --address out");
                 plan.finding(Finding::error(
                     Code::ContainerAddress,
                     container,
@@ -94,15 +102,12 @@ impl CloneContainer {
                     remedy,
                 ));
             }
-            let network = ContainerNetwork {
-                bridge,
-                mac: Some(mac),
-                addresses: vec![address],
-                ..ContainerNetwork::default()
-            };
+            let mut kept = std::mem::replace(&mut network.addresses, vec![address]);
             entry.check_addresses(&mut plan, &placement, &network);
-            entry.network = Some(network);
+            kept.retain(|it| it.ip.is_ipv4() != address.ip.is_ipv4());
+            network.addresses.extend(kept);
         }
+        entry.network = network.bridge.is_some().then_some(network);
         let call = call::CloneContainer {
             resource: resource.clone(),
             selection: Selection {
@@ -111,7 +116,7 @@ impl CloneContainer {
                 snapshot: self.snapshot.clone(),
             },
             name: name.clone(),
-            network: self.address.map(|address| (address, mac)),
+            network: entry.network.clone(),
         };
         let text = format!("copy container {container} to {name}");
         plan.call(&active.name, "clone-container", text, call);

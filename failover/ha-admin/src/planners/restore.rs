@@ -146,7 +146,7 @@ impl Restore {
         // With nothing to restore, the time or the name was probably mistyped.
         if !is_all || found.iter().all(|it| it.backup.problem.is_some()) {
             for problem in found.iter().filter_map(problem_of) {
-                let remedy = "`backup list` shows the backups, and `--snapshot TIME` selects one";
+                let remedy = "`--snapshot TIME` selects another backup, or a snapshot that `backup list` shows in the store";
                 let error = failed(problem).remedy(remedy);
                 plan.finding(refusal(Code::SnapshotMissing, "the backups", &error));
             }

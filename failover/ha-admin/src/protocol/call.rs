@@ -8,7 +8,6 @@ use std::time::Duration;
 use ha_container::export::Export;
 use ha_failover::agent::ResourceStatus;
 use ha_failover::disarmed::Mode;
-use ha_failover::placement::MacAddress;
 use ha_failover::{Finding, Request};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -18,7 +17,7 @@ use super::{
     EtcdRequest, NodeConfig, Restorable, ZeroProgress,
 };
 use crate::model::backup_program::{self, MoveState, MoveStep, Restored, Selection};
-use crate::model::blueprint::{self, CreateContainer, Inspection, InterfaceAddress};
+use crate::model::blueprint::{self, ContainerNetwork, CreateContainer, Inspection};
 use crate::model::examination::{self, Examination};
 use crate::model::files::Files;
 use crate::model::generation::Generation;
@@ -196,12 +195,14 @@ calls! {
     RestoreContainer { resource: String, selection: Selection } -> Vec<String>;
     /// The reply has the remarks, and what the result lacks.
     RestorePath { resource: String, selection: Selection, path: PathBuf } -> Restored;
+    /// The reply has the bridge and the static addresses of the original's first interface.
+    InspectClone { resource: String, container: String, name: String } -> ContainerNetwork;
     /// Copies the one selected container, and leaves the copy stopped. `network` is for its first interface.
     CloneContainer {
         resource: String,
         selection: Selection,
         name: String,
-        network: Option<(InterfaceAddress, MacAddress)>
+        network: Option<ContainerNetwork>
     } -> Vec<String>;
     /// Writes the configuration of a lost cluster into the store.
     KeepConfiguration { resource: String, text: String } -> Vec<String>;

@@ -236,11 +236,10 @@ pub(super) fn clone(local: &Local, call: call::CloneContainer) -> Result<Vec<Str
     }
     (node.operation().keep_stopped(&name)).context("cannot write to the store")?;
     let mut restored: Restored = ask(local, &Request::Clone(call.selection, lxcpath, name))?;
-    if let Some((address, mac)) = call.network {
-        let replaced = container::readdress(&home, address, mac)?;
-        restored
-            .notes
-            .retain(|note| !replaced.iter().any(|it| note.contains(it)));
+    if let Some(network) = &call.network {
+        for former in container::readdress(&home, network)? {
+            (restored.notes).retain(|note| !note.contains(&former.to_string()));
+        }
     }
     mark_unfinished(&home, restored)
 }

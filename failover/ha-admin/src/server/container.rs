@@ -2,16 +2,16 @@
 //!
 //! It is assembled in a hidden directory and then renamed, so it exists completely or not at all.
 
+mod clone;
 mod config;
 pub(super) mod convert;
 pub(super) mod export;
 mod guest;
 pub(super) mod limits;
 pub(super) mod listing;
-mod readdress;
 mod template;
 
-pub(super) use self::readdress::readdress;
+pub(super) use self::clone::{inspect_clone, readdress};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 

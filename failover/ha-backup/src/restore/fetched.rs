@@ -2,9 +2,12 @@
 //! container that it replaces still runs, or the snapshot from which a clone is made.
 
 use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use btrfs_ops::{SendOptions, Subvolume};
 use confined_fs::Dir;
 use ha_container::Budget;
 use ha_container::subvolumes::remove_tree;
@@ -13,10 +16,12 @@ use node_ops::shown;
 
 use super::rootfs::RootfsRestore;
 use super::{Purpose, RestoreReport, RestoreSource, prepare_lxcpath};
+use crate::catalogue::components;
 use crate::error::{At, Error, Result, error};
 use crate::event::Observer;
 use crate::layout::write_config;
 use crate::location::Streams;
+use crate::mounted::file_system_of;
 use crate::repository::Repository;
 use crate::snapshot::SnapshotOptions;
 
@@ -29,15 +34,33 @@ pub(crate) fn directory(lxcpath: &Path, container: &str) -> PathBuf {
 }
 
 impl Repository {
-    /// Whether this local repository has the snapshot that `source` means in `other`. Returns its name.
-    pub(crate) fn has_copy(&self, source: RestoreSource<'_>, other: &Self) -> Option<String> {
-        let own = self.entries(source.container).ok();
-        let own = own.filter(|entries| !entries.is_empty())?;
-        let all = other.restorable_entries(source.container).ok()?;
-        let wanted = source.find(&other.dir, &all, Purpose::Replace).ok()?;
-        let copy = own.into_iter().find(|it| it.name == wanted.name)?;
-        (copy.defect().is_none() && copy.state.origin() == wanted.state.origin())
-            .then_some(copy.name)
+    /// Whether this local repository has the snapshot, complete.
+    pub(crate) fn has(&self, container: &str, snapshot: &str) -> bool {
+        let entries = self.entries(container).unwrap_or_default();
+        (entries.iter()).any(|it| it.name == snapshot && it.defect().is_none())
+    }
+
+    /// Whether a restore into `lxcpath` can share the blocks of this local snapshot, and they are intact. They may be
+    /// the very ones whose damage is the reason for the restore, so all are read, unless [`note_as_read`] says that they were.
+    pub(crate) fn can_share(&self, (container, snapshot): (&str, &str), lxcpath: &Path) -> bool {
+        let was_read = || {
+            Dir::open(directory(lxcpath, container))?
+                .dir(container)?
+                .inode(snapshot)
+        };
+        let read = |name: &str| -> Result<u64> {
+            let subvolume = Subvolume::open(self.dir.join(container).join(name))?;
+            let mut stream = subvolume.send(&SendOptions::new())?;
+            io::copy(&mut stream, &mut io::sink()).at(&self.dir)
+        };
+        let is_intact = || {
+            let mut entries = self.entries(container).unwrap_or_default();
+            entries.retain(|it| it.name == snapshot);
+            components(&entries).all(|(name, _)| read(&name).is_ok())
+        };
+        self.has(container, snapshot)
+            && file_system_of(&self.dir) == file_system_of(lxcpath)
+            && (was_read().is_ok_and(|it| it.metadata().is_file()) || is_intact())
     }
 
     pub(crate) fn fetch(
@@ -69,6 +92,18 @@ impl Repository {
             .and_then(|()| write_config(&home.path().join(&entry.name), &manifest.embed(&config)?));
         fetched.inspect_err(|_| drop(discard(lxcpath, container)))
     }
+}
+
+/// Leaves an empty file in the place of the download, which says that the store's own snapshot is intact. Fails if the
+/// store has no room even for a restore from that.
+pub(crate) fn note_as_read(lxcpath: &Path, (container, snapshot): (&str, &str)) -> Result<()> {
+    let store = Dir::open(lxcpath)?;
+    let room = Budget::for_restore(&store).and_then(|mut budget| budget.reserve(0));
+    room.at(lxcpath)?;
+    let (dir, _lock) = begin(lxcpath, container)?;
+    Ok(dir
+        .create_dir(container, 0o700)?
+        .replace(snapshot, b"", 0o600, None)?)
 }
 
 /// Copies a container as it is now, to the new, stopped container `name`. The copy is what [`Repository::restore`] makes of
@@ -128,5 +163,6 @@ pub(crate) fn discard_if_abandoned(lxcpath: &Path, container: &str) -> Result<()
 }
 
 fn lock(dir: &Path) -> Option<Flock<File>> {
-    Flock::lock(File::open(dir).ok()?, FlockArg::LockExclusiveNonblock).ok()
+    let dir = OwnedFd::from(Dir::open(dir).ok()?);
+    Flock::lock(File::from(dir), FlockArg::LockExclusiveNonblock).ok()
 }

@@ -3,9 +3,10 @@
 use std::path::{Component, Path, PathBuf};
 
 use confined_fs::{Dir, Inode};
+use ha_container::own_files::resolve_trusted;
+use ha_container::users::Neighbours;
 use ha_container::{MountEntry, Usage};
 use lxc_rs::ContainerName;
-use node_ops::paths::resolve_outside;
 use node_ops::shown;
 
 use super::mounted::copy;
@@ -137,8 +138,7 @@ fn host_path(usage: &Usage, inside: &Path) -> Result<PathBuf> {
             (source, below)
         }
     };
-    Ok(resolve_outside(&base, usage.home())
-        .components()
-        .chain(below.components())
-        .collect())
+    let neighbours = Neighbours::read(usage.home(), usage.home().parent());
+    let base = resolve_trusted(usage, &neighbours, &base)?;
+    Ok(base.components().chain(below.components()).collect())
 }

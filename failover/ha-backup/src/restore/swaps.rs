@@ -1,6 +1,7 @@
 //! Moves restored data to its original paths: all of it, or none.
 
 use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use confined_fs::{Dir, Loss};
@@ -14,7 +15,12 @@ use crate::note::RestoreNote;
 pub(crate) struct Swaps(Vec<(Dir, OsString)>);
 
 fn waiting(name: &OsStr) -> OsString {
-    OsString::from_iter([".".as_ref(), name, ".restoring".as_ref()])
+    OsString::from_iter([".".as_ref(), stem(name), ".restoring".as_ref()])
+}
+
+/// The start of a name, which leaves room for a suffix within the 255 bytes of a file name.
+fn stem(name: &OsStr) -> &OsStr {
+    OsStr::from_bytes(&name.as_bytes()[..name.len().min(220)])
 }
 
 fn rename(dir: &Dir, from: &OsStr, to: &OsStr) -> Result<()> {
@@ -46,7 +52,7 @@ impl Swaps {
         let (mut moves, mut notes) = (Vec::new(), Vec::new());
         for (dir, name) in &self.0 {
             if let (Some(aside), Some(_)) = (aside, dir.find(name)?) {
-                let kept = OsString::from_iter([name, OsStr::new(aside)]);
+                let kept = OsString::from_iter([stem(name), OsStr::new(aside)]);
                 notes.push(RestoreNote::DataSetAside(dir.path().join(&kept)));
                 moves.push((dir, name.clone(), kept));
             }

@@ -96,10 +96,10 @@ fn adapt(root: &Dir, new: &CreateContainer) -> ha_container::Result<()> {
 }
 
 /// Changes the addresses that [`customize`] has written for the original of a clone.
-pub(super) fn replace_addresses(
+pub(super) fn replace_addresses<'a>(
     root: &Dir,
-    replaced: &[String],
-    new: InterfaceAddress,
+    replaced: impl Iterator<Item = &'a InterfaceAddress>,
+    new: &InterfaceAddress,
 ) -> confined_fs::Result<()> {
     let Ok(file) = root.inode(Path::new(NETWORKD_DIR).join(NETWORKD_FILE)) else {
         return Ok(());
@@ -107,7 +107,7 @@ pub(super) fn replace_addresses(
     let Some(Ok(text)) = file.read(Limit::CONFIG.bytes())?.map(String::from_utf8) else {
         return Ok(());
     };
-    let text = replaced.iter().fold(text, |text, old| {
+    let text = replaced.fold(text, |text, old| {
         text.replace(&format!("Address={old}\n"), &format!("Address={new}\n"))
     });
     let dir = root.dir(NETWORKD_DIR)?;

@@ -51,13 +51,11 @@ fn reply() -> Result<String> {
         Request::Move(what, step) => crate::migration::perform(&what, step, input),
         Request::ForcedCommand => encode(ha_backup::FORCED_COMMAND),
         Request::Probe(place) => encode(target(place)?.probe()?),
-        Request::Describe(Selection {
-            place,
-            containers,
-            snapshot,
-        }) => {
-            let backups = Backups::on(target(place)?).select(containers);
-            let all = backups.describe_each(snapshot.as_deref())?.into_iter();
+        Request::Describe(selection) => {
+            let backups = nearest(&selection)?.select(&selection.containers);
+            let all = backups
+                .describe_each(selection.snapshot.as_deref())?
+                .into_iter();
             encode(Vec::from_iter(all.map(|(container, found)| {
                 let unusable = |error| Backup {
                     container,
@@ -68,20 +66,20 @@ fn reply() -> Result<String> {
             })))
         }
         Request::Fetch(selection, lxcpath) => {
-            let backups = nearest(&selection, &lxcpath)?;
+            let backups = nearest(&selection)?;
             encode(backups.fetch(source(&selection)?, lxcpath, &mut ())?)
         }
         Request::Restore(selection, lxcpath) => restored(|observer| {
-            let backups = nearest(&selection, &lxcpath)?;
+            let backups = nearest(&selection)?;
             Ok(backups.replace(source(&selection)?, lxcpath, observer)?)
         }),
         Request::RestorePath(selection, lxcpath, path) => restored(|observer| {
-            let backups = nearest(&selection, &lxcpath)?;
+            let backups = nearest(&selection)?;
             Ok(backups.restore_path(source(&selection)?, lxcpath, path, observer)?)
         }),
         Request::Clone(selection, lxcpath, name) if selection.snapshot.is_some() => {
             restored(|observer| {
-                let backups = nearest(&selection, &lxcpath)?;
+                let backups = nearest(&selection)?;
                 Ok(backups.restore(source(&selection)?, lxcpath, &name, observer)?)
             })
         }
@@ -114,16 +112,12 @@ fn source(selection: &Selection) -> Result<RestoreSource<'_>> {
     ))
 }
 
-/// The target, with the snapshots that were sent to it if those are in the store of `lxcpath`.
-fn nearest(selection: &Selection, lxcpath: &Path) -> Result<Backups> {
+/// The target, with the snapshots that were sent to it if the settings name it.
+fn nearest(selection: &Selection) -> Result<Backups> {
     let backups = Backups::on(target(selection.place.clone())?);
-    let Place::Settings(name) = &selection.place else {
-        return Ok(backups);
-    };
-    let settings = Settings::load(name)?;
-    Ok(match lxcpath.starts_with(settings.dir("STORE")?) {
-        true => backups.sent_from(settings.dir("SNAPSHOTS")?),
-        false => backups,
+    Ok(match &selection.place {
+        Place::Settings(name) => backups.sent_from(Settings::load(name)?.dir("SNAPSHOTS")?),
+        Place::Directory(..) => backups,
     })
 }
 

@@ -75,7 +75,10 @@ fn stored(status: &BackupStatus) -> Option<StoredBackup> {
     let taken = status.newest.as_ref().and_then(seconds);
     Some(StoredBackup {
         // A container whose backups are all damaged must not pass for one that awaits its first.
-        taken: taken.or(status.damage.as_ref().map(|_| 0))?,
+        taken: taken.or(status
+            .damage
+            .as_ref()
+            .map(|_| jiff::Timestamp::now().as_second()))?,
         tested: status.tested.as_ref().and_then(seconds),
         outside,
         omitted,
