@@ -64,9 +64,9 @@ pub(crate) struct Restorable {
     pub(crate) is_unfinished: bool,
     /// The last attempt to restore it has failed.
     pub(crate) has_failed: bool,
-    /// The mounts from outside the store that a restore would add.
+    /// The reasons not to restore it, such as the mounts from outside the store that a restore would add.
     #[serde(default)]
-    pub(crate) outside_store: Vec<ha_failover::Finding>,
+    pub(crate) obstacles: Vec<ha_failover::Finding>,
     /// The node knows [`call::FetchBackup`], which release 0.2.3 does not.
     #[serde(default)]
     pub(crate) can_fetch: bool,

@@ -177,6 +177,9 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         Call::FindBackups(call) => {
             answer(call, |it| backups::find(local, &it.resource, it.selection))
         }
+        Call::FormerStores(call) => answer(call, |it| {
+            backups::former_stores(local, &it.resource, &it.name)
+        }),
         Call::FetchBackup(call) => {
             answer(call, |it| backups::fetch(local, &it.resource, it.selection))
         }

@@ -98,7 +98,7 @@ impl Backups {
     /// # Errors
     ///
     /// As for [`Repository::restore`]; `NoSnapshot` if the backup lacks the path; `Busy` if it is or contains a mount
-    /// point of a running container.
+    /// point of a running container, or is another container's data.
     pub fn restore_path(
         &self,
         source: RestoreSource<'_>,

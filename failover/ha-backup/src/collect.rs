@@ -32,6 +32,7 @@ impl Manifest {
         let (holders, included) =
             mounted::select(usage, neighbours, &saved.data, (store, &resolve(into)))?;
         saved.omitted.retain(|loss| !included.contains(&loss.path));
+        saved.files.retain(|file| !included.contains(&file.path));
         let is_outside = |loss: &&Loss| {
             loss.path.is_relative() || mounted::file_system_of(&loss.path) != Some(store)
         };

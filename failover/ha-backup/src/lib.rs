@@ -64,6 +64,7 @@ pub use event::{Event, Observer, Transfer};
 pub use file_host::FORCED_COMMAND;
 pub use freeze::{NOT_ONE_MOMENT, run_thaw_helper, thaw_abandoned, while_frozen};
 pub use full_every::FullEvery;
+pub use lineage::predecessors;
 pub use note::RestoreNote;
 pub use prune::{PruneOptions, PruneReport};
 pub use receive::receive;

@@ -72,8 +72,9 @@ impl Lineage {
     }
 }
 
-/// What [`inherit`] has recorded for the container in the directory `home`.
-pub(crate) fn predecessors(home: &Path) -> Vec<Uuid> {
+/// The file systems from which the container in the directory `home` was restored or moved.
+#[must_use]
+pub fn predecessors(home: &Path) -> Vec<Uuid> {
     let text = bounded_read::read(home.join(PREDECESSORS), Limit::STATE).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }

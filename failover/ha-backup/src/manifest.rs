@@ -62,7 +62,7 @@ pub(crate) struct Mounted {
     pub(crate) flags: Vec<FileFlags>,
 }
 
-/// A directory or large file of the store that the container mounts.
+/// A directory or file of the store that the container mounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MountSource {
     /// Relative to the container's directory; otherwise as the configuration spells it.

@@ -112,6 +112,8 @@ pub struct Description {
     pub container: String,
     /// The snapshot's name.
     pub snapshot: String,
+    /// The file system on which it was taken; old releases name none.
+    pub store: Option<btrfs_ops::Uuid>,
     /// The text that was [stored with it](crate::SnapshotOptions::annotate).
     pub annotation: Option<String>,
     /// The containers to restore first: it mounts from their directories, or a part of what they mount.
@@ -236,6 +238,7 @@ impl Repository {
             host_mounts: manifest.host_mounts(&config),
             container: source.container.to_owned(),
             snapshot: entry.name.clone(),
+            store: manifest.filesystem,
             needs: manifest
                 .mount_sources()
                 .filter_map(|it| it.owner.clone())

@@ -62,7 +62,8 @@ pub struct Saved {
     pub directories: Vec<PathBuf>,
     /// What the container uses, and neither these files nor a snapshot of its root file system hold.
     pub omitted: Vec<Loss>,
-    /// Those of the `omitted` mounts whose source is a directory or a large file, each with its path without links.
+    /// The mounts of data, each with its path without links: directories and large files, which are `omitted`, and those
+    /// of the `files` outside its directory that the container writes to.
     pub data: Vec<(Used, PathBuf)>,
     /// The entries of its directory that nothing uses. If it has hooks of its own, they are `omitted` instead.
     pub unused: Vec<PathBuf>,
@@ -124,6 +125,9 @@ pub fn save(usage: &Usage, neighbours: &Neighbours, reach: Reach) -> Result<Save
             )),
             Found::File(inode, content) => {
                 room -= content.len() as u64;
+                if path.is_absolute() && matches!(used.role, Role::Mount { writable: true, .. }) {
+                    saved.data.push((used.clone(), links.resolve(&used.path)));
+                }
                 saved.files.push(OwnFile {
                     path,
                     mode: inode.metadata().mode() & 0o777,

@@ -26,6 +26,8 @@ use crate::model::named::{self, BACKUP_KEY, ETCD_CA_KEY, ETCD_CLIENT_KEY, NOTIFY
 pub enum Request {
     /// The reply lists the [`Backup`]s that a restore would use.
     Describe(Selection),
+    /// The reply lists the file systems from which the container in this directory was restored or moved.
+    FormerStores(PathBuf),
     /// Downloads the backup of one container into an lxcpath, unless the store has it.
     Fetch(Selection, PathBuf),
     /// Restores one container under its own name. The reply is [`Restored`].
@@ -147,6 +149,9 @@ pub struct Backup {
     pub container: String,
     /// The snapshot.
     pub snapshot: String,
+    /// The UUID of the file system on which it was taken.
+    #[serde(default)]
+    pub store: Option<String>,
     /// The containers that must be restored before it.
     pub needs: Vec<String>,
     /// The mount entries for which a restore brings no data. They may have passwords in them, so they stay on the node.

@@ -107,7 +107,10 @@ impl Restore {
             resource,
             selection,
         }) {
-            Ok(found) => self.add_steps(&mut plan, &survey, (active, facts), found)?,
+            Ok(mut found) => {
+                self.find_second_instances(hosts, &survey, &mut found)?;
+                self.add_steps(&mut plan, &survey, (active, facts), found)?;
+            }
             Err(error) => {
                 let remedy = format!(
                     "root on {} must reach the target; --from [HOST:]/DIR names it as `enable backups --to` did",
@@ -158,7 +161,6 @@ impl Restore {
             self.add_path(plan, node, restorable, path);
             return Ok(());
         }
-        self.refuse_second_instances(plan, survey, &found)?;
         // One backup that cannot be restored must not keep a whole cluster down.
         found.retain(|restorable| {
             let Some(left) = self.why_left_out(restorable).filter(|_| is_all) else {
@@ -171,7 +173,7 @@ impl Restore {
             });
             false
         });
-        for finding in found.iter().flat_map(|it| &it.outside_store) {
+        for finding in found.iter().flat_map(|it| &it.obstacles) {
             plan.finding(finding.clone());
         }
         found.sort_by_key(|it| {
@@ -201,14 +203,16 @@ impl Restore {
             .max_by_key(|it| &it.snapshot);
         let newest_record = newest
             .and_then(|it| it.record.as_ref())
-            .filter(|_| is_all && self.of_store.is_none());
+            .filter(|_| self.of_store.is_none());
         // Otherwise the former backups would be pruned by the default policy, or by the one that `create` has copied.
         if let Some(retention) = newest_record.and_then(|it| it.retention.as_ref()) {
             let (path, store) = (backup_settings(resource), placement.resource(resource)?);
             let nodes = change.nodes.iter_mut();
             for node in nodes.filter(|it| store.has_data(&it.node.name)) {
                 let text = match (node.file(&path), &self.from) {
-                    (None, Some(from)) => from.settings(store, retention)?,
+                    (None, Some(from)) if is_all || facts.containers.is_empty() => {
+                        from.settings(store, retention)?
+                    }
                     (Some(file), _) if facts.containers.is_empty() => {
                         with_retention(&file.text(), retention)
                     }
@@ -266,7 +270,7 @@ impl Restore {
                 ));
             }
         }
-        if let Some(record) = newest_record {
+        if let Some(record) = newest_record.filter(|_| is_all) {
             self.remind(plan, active, placement.resource(resource)?, record);
         }
         Ok(())
@@ -296,21 +300,40 @@ impl Restore {
     }
 
     /// A container must not run in two stores.
-    fn refuse_second_instances(
+    fn find_second_instances(
         &self,
-        plan: &mut Plan<'_>,
+        hosts: &Hosts,
         survey: &Survey,
-        found: &[Restorable],
+        found: &mut [Restorable],
     ) -> Result<()> {
         let placement = survey.local().config.files.placement()?;
-        let is_other =
-            |it: &&Resource| Some(&it.name) == self.of_store.as_ref() && it.name != self.resource;
-        for store in placement.resources.iter().filter(is_other) {
-            let is_found = |name: &&String| found.iter().any(|it| it.backup.container == **name);
-            for name in store.containers.iter().map(|it| &it.name).filter(is_found) {
-                let problem = format!("it is still placed in {}", store.name);
-                let remedy = "move it with `failover move-container`, or remove it there first";
-                plan.finding(Finding::error(Code::ContainerExists, name, problem, remedy));
+        let others = (placement.resources.iter()).filter(|it| it.name != self.resource);
+        for store in others {
+            for Restorable {
+                backup,
+                exists,
+                obstacles,
+                ..
+            } in &mut *found
+            {
+                let name = &backup.container;
+                // Two stores may each have a container of their own with this name.
+                let was_restored_there = || {
+                    let host = hosts.get(&survey.active(&store.name)?.0.name).ok()?;
+                    let call = call::FormerStores {
+                        resource: store.name.clone(),
+                        name: name.clone(),
+                    };
+                    Some(host.call(call).ok()?.contains(backup.store.as_ref()?))
+                };
+                if store.containers.iter().any(|it| it.name == *name)
+                    && (self.of_store.as_ref() == Some(&store.name)
+                        || !*exists && was_restored_there() == Some(true))
+                {
+                    let problem = format!("it is placed in {}", store.name);
+                    let remedy = "move it with `failover move-container`, or remove it there first";
+                    obstacles.push(Finding::error(Code::ContainerExists, name, problem, remedy));
+                }
             }
         }
         Ok(())
@@ -326,7 +349,7 @@ impl Restore {
         }
         if let Some(Finding {
             evidence, remedy, ..
-        }) = restorable.outside_store.first()
+        }) = restorable.obstacles.first()
         {
             return Some(format!(
                 "container {name}: {evidence}; {remedy}; then run `failover restore {resource}` again"

@@ -189,6 +189,8 @@ calls! {
     /// [`TestTarget`] for a key that the [`ForcedCommand`] confines.
     ProbeTarget { ssh: Vec<String>, dir: String } -> ();
     FindBackups { resource: String, selection: Selection } -> Vec<Restorable>;
+    /// The UUIDs of the file systems from which a container was restored or moved.
+    FormerStores { resource: String, name: String } -> Vec<String>;
     /// Downloads the backup of the one selected container, which may still run.
     FetchBackup { resource: String, selection: Selection } -> ();
     /// Restores the one selected container, and leaves it stopped until [`FinishContainer`].

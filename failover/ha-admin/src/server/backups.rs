@@ -149,7 +149,7 @@ pub(super) fn find(local: &Local, resource: &str, selection: Selection) -> Resul
             outside_store.retain(|finding| !present.contains(finding));
         }
         Restorable {
-            outside_store,
+            obstacles: outside_store,
             can_fetch: true,
             has_failed: failure_marker(mount, &backup.container).exists(),
             exists: home.symlink_metadata().is_ok(),
@@ -161,6 +161,12 @@ pub(super) fn find(local: &Local, resource: &str, selection: Selection) -> Resul
     };
     let all: Vec<Backup> = ask(local, &Request::Describe(selection))?;
     Ok(all.into_iter().map(restorable).collect())
+}
+
+pub(super) fn former_stores(local: &Local, resource: &str, name: &str) -> Result<Vec<String>> {
+    let cluster = local.cluster()?;
+    let home = cluster.placement().resource(resource)?.lxcpath.join(name);
+    ask(local, &Request::FormerStores(home))
 }
 
 pub(super) fn fetch(local: &Local, resource: &str, selection: Selection) -> Result<()> {

@@ -2,11 +2,12 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use confined_fs::{Dir, Inode};
+use confined_fs::{Dir, Inode, Loss};
 use ha_container::own_files::resolve_trusted;
-use ha_container::users::Neighbours;
+use ha_container::users::{Neighbours, Owner};
 use ha_container::{MountEntry, Usage};
 use lxc_rs::ContainerName;
+use node_ops::paths::resolve;
 use node_ops::shown;
 
 use super::mounted::copy;
@@ -35,18 +36,19 @@ impl Repository {
         let lxcpath = prepare_lxcpath(lxcpath, observer)?;
         let container = ContainerName::new(source.container)?;
         let present = Usage::read(&lxcpath.container_dir(&container))?;
-        let is_running = lxc_rs::active(&lxcpath)?.contains(&container);
+        let place = host_path(&present, inside)?;
+        let is_affected = |mount: &MountEntry| {
+            let is_inside = |(source, _): &(PathBuf, bool)| resolve(source).starts_with(&place);
+            target(mount, &present).starts_with(inside) || mount.host_paths().iter().any(is_inside)
+        };
         ensure!(
-            !is_running
-                || !present
-                    .mounts()
-                    .iter()
-                    .any(|it| target(it, &present).starts_with(inside)),
+            !present.mounts().iter().any(is_affected)
+                || !lxc_rs::active(&lxcpath)?.contains(&container),
             Busy,
-            "{} is or contains a mount point, so the running container would not see it; name a path below that, or stop the container",
+            "{} is or contains a mount point or what is mounted, so the running container would not see the restored data; name a path below that, or stop the container",
             shown(path)
         );
-        let place = host_path(&present, inside)?;
+        require_own(&present, inside, &place)?;
         let dir = place.parent().unwrap_or(&place);
         let dir = Inode::without_links(dir).and_then(|it| it.open_dir()).context(format_args!(
             "cannot open the directory of {}; restore that instead, or name the path without symbolic links",
@@ -71,8 +73,16 @@ impl Repository {
             let data = find(&saved, &present, inside)
                 .context(format_args!("snapshot {}", report.snapshot))?;
             let mut swaps = Swaps::default();
-            let lost =
+            let mut lost =
                 swaps.prepare(dir, &place, |dir: &Dir, name: &Path| copy(&data, dir, name))?;
+            let points = saved
+                .mounts()
+                .iter()
+                .filter(|it| it.is_bind())
+                .map(|it| target(it, &saved));
+            let below = points.filter(|it| it.starts_with(inside) && it != inside);
+            let why = "a mount point; its data needs a `--path` of its own";
+            lost.extend(below.map(|it| Loss::new(Path::new("/").join(it), why)));
             let flush = || Ok(btrfs_ops::sync(&Dir::open(lxcpath.as_path())?)?);
             report.notes = swaps.commit(Some(&replaced_suffix()), flush)?;
             report.omitted = ha_container::described(&lost);
@@ -82,6 +92,36 @@ impl Repository {
         report.container = source.container.to_owned();
         Ok(report)
     }
+}
+
+/// Refuses to change the data of another container. `place` is where the host has the path `inside`.
+fn require_own(usage: &Usage, inside: &Path, place: &Path) -> Result<()> {
+    let neighbours = Neighbours::read(usage.home(), usage.home().parent());
+    let is_read_only = covering(usage, inside).is_some_and(|(mount, _)| {
+        mount
+            .host_paths()
+            .iter()
+            .all(|(_, is_writable)| !is_writable)
+    });
+    let mut sharing =
+        (neighbours.paths()).filter(|(_, used, path)| used.is_mount() && place.starts_with(path));
+    let problem = if let Some(owner) = neighbours.owner_of(place) {
+        format!("it belongs to container {}", shown(owner))
+    } else if is_read_only && let Some((name, ..)) = sharing.next() {
+        format!(
+            "this container only reads it, and container {} mounts it too",
+            shown(name)
+        )
+    } else if let Some(user) = neighbours.users(place, place, Owner::MayRun)?.first() {
+        user.to_string()
+    } else {
+        return Ok(());
+    };
+    Err(error!(
+        Busy,
+        "cannot replace {}: {problem}; `failover clone --snapshot TIME` makes a copy with the saved data",
+        shown(place)
+    ))
 }
 
 /// The file or directory in the restored container `saved`, if it fits the `present` one.
@@ -117,14 +157,18 @@ fn target(mount: &MountEntry, usage: &Usage) -> PathBuf {
         .collect()
 }
 
+/// The mount in which a path of the container is, and the path in there.
+fn covering<'a>(usage: &'a Usage, inside: &'a Path) -> Option<(&'a MountEntry, &'a Path)> {
+    let mut mounts = usage.mounts().iter().rev();
+    mounts.find_map(|it| Some((it, inside.strip_prefix(target(it, usage)).ok()?)))
+}
+
 /// Where the host has a path of the container. Links that the container may have made are not resolved.
 fn host_path(usage: &Usage, inside: &Path) -> Result<PathBuf> {
     let rootfs = usage.rootfs().filter(|it| it.layers().len() == 1);
     let rootfs =
         rootfs.ok_or_else(|| error!(NotBtrfs, "its root file system is no plain directory"))?;
-    let mut mounts = usage.mounts().iter().rev();
-    let covering = mounts.find_map(|it| Some((it, inside.strip_prefix(target(it, usage)).ok()?)));
-    let (base, below) = match covering {
+    let (base, below) = match covering(usage, inside) {
         None => (rootfs.path.clone(), inside),
         Some((mount, below)) => {
             let source = mount.host_paths().pop().filter(|_| mount.is_bind());

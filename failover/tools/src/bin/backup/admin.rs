@@ -65,6 +65,7 @@ fn reply() -> Result<String> {
                 found.map_or_else(unusable, backup)
             })))
         }
+        Request::FormerStores(home) => encode(ha_backup::predecessors(&home)),
         Request::Fetch(selection, lxcpath) => {
             let backups = nearest(&selection)?;
             encode(backups.fetch(source(&selection)?, lxcpath, &mut ())?)
@@ -128,6 +129,7 @@ fn backup(found: Description) -> Backup {
             .and_then(|text| serde_json::from_str(&text).ok()),
         container: found.container,
         snapshot: found.snapshot,
+        store: found.store.map(|it| it.to_string()),
         needs: found.needs,
         problem: None,
         host_mounts: (found.host_mounts.iter())
