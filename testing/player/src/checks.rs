@@ -429,9 +429,10 @@ impl<'a> Checks<'a> {
             Request::Convert(id) | Request::Replace(id) if ran.status != Some(0) => {
                 _ = self.stopped.0.insert(id)
             }
-            Request::Stop(id) | Request::Create { id, .. } | Request::Remove { id, .. } => {
-                _ = self.stopped.0.insert(id)
-            }
+            Request::Stop(id)
+            | Request::Create { id, .. }
+            | Request::Clone { into: id, .. }
+            | Request::Remove { id, .. } => _ = self.stopped.0.insert(id),
             _ => {}
         }
     }
@@ -447,6 +448,7 @@ impl<'a> Checks<'a> {
             | Request::Snapshot { .. }
             | Request::Rollback { .. }
             | Request::RestoreSnapshot { .. }
+            | Request::Clone { .. }
             | Request::Backup(_)
             | Request::Restore { .. }
                 if !self.was_inert && BOTH.contains(&ran.node) =>

@@ -108,6 +108,11 @@ pub(crate) enum Request {
         name: String,
         into: Id,
     },
+    /// Copies a container as it is now.
+    Clone {
+        id: Id,
+        into: Id,
+    },
     /// Sends backups, or takes them of containers of this store.
     Backup(Option<String>),
     /// Deletes backups, but not the newest.
@@ -300,6 +305,10 @@ impl CommandLine {
                 id,
                 name: argument(2),
                 into: named(value("--into")),
+            },
+            ("failover", "clone") => Request::Clone {
+                id,
+                into: named(argument(2)),
             },
             ("backup", "send" | "run") => Request::Backup(None),
             ("backup", "restore") => Request::Restore {

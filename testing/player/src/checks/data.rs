@@ -440,6 +440,14 @@ impl Data {
                 );
                 self.appears(into, new, ended, before);
             }
+            Request::Clone { id, into } => {
+                let now = Version {
+                    possible: self.current(id),
+                    ..Version::default()
+                };
+                let new = restored(Some(&now), Fidelity::Copy, None);
+                self.appears(into, new, ended, before);
+            }
             Request::Limit(id) => {
                 let limit = |it: Possible| it.changed(|it| it.config.clear());
                 let new = self.current(id).into_iter().map(limit).collect();

@@ -268,7 +268,9 @@ impl Case<'_> {
                 (wrong.map(|node| format!("{node}: {feature} is not as it was asked for")))
                     .or(restarted.then(|| "a container was restarted".into()))
             }
-            Request::Create { id, .. } if placing(id) != after.nodes.len() => {
+            Request::Create { id, .. } | Request::Clone { into: id, .. }
+                if placing(id) != after.nodes.len() =>
+            {
                 Some(format!("{id} is not in each placement"))
             }
             Request::Create {
