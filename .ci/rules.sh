@@ -55,8 +55,8 @@ rules() {
         '!tests && /(^|[^_a-z])fs::[a-z]|File::(open|options|create)|OpenOptions|files::(replace|open|create|Replacement)|_path\(.*Options|l?chown\(|\.(exists|canonicalize|symlink_metadata|read_dir|read_link)\(\)/ &&
             !/^use / { found() }' \
         'failover/ha-container/src/*.rs' ':!failover/ha-container/src/'{usage,outside,id_range,archive/input}.rs lxc-rs/src/{shift,tree}.rs \
-        btrfs-ops/src/nested.rs 'failover/ha-node/src/node/snapshots/*.rs' failover/ha-node/src/node/containers/{create,delete}.rs \
-        failover/ha-admin/src/server/container{,/guest}.rs 'failover/ha-backup/src/restore*.rs' failover/ha-backup/src/{collect,parts,staging}.rs || failed=1
+        btrfs-ops/src/nested.rs failover/ha-node/src/node/containers/{create,delete}.rs \
+        failover/ha-admin/src/server/container{,/guest}.rs 'failover/ha-backup/src/restore*.rs' failover/ha-backup/src/{collect,named,parts,staging}.rs || failed=1
     named_tests_exist || failed=1
     return $failed
 }

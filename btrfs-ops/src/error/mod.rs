@@ -236,9 +236,11 @@ impl Error {
 
     /// An `io::Error` of the standard library.
     pub(crate) fn io(op: &'static str, target: impl Into<String>, source: io::Error) -> Self {
-        let kind = source
-            .raw_os_error()
-            .map_or(ErrorKind::Other, |raw| general_kind(Errno::from_raw(raw)));
+        let kind = match source.raw_os_error() {
+            Some(raw) => general_kind(Errno::from_raw(raw)),
+            None if source.kind() == io::ErrorKind::StorageFull => ErrorKind::NoSpace,
+            None => ErrorKind::Other,
+        };
         Self::new(kind, op, target.into(), Cause::Os(Arc::new(source)))
     }
 

@@ -67,9 +67,9 @@ pub(crate) struct Restorable {
     /// The reasons not to restore it, such as the mounts from outside the store that a restore would add.
     #[serde(default)]
     pub(crate) obstacles: Vec<ha_failover::Finding>,
-    /// The node knows [`call::FetchBackup`], which release 0.2.3 does not.
+    /// The node knows [`call::PrepareRestore`], which release 0.2.3 does not.
     #[serde(default)]
-    pub(crate) can_fetch: bool,
+    pub(crate) can_prepare: bool,
 }
 
 /// How far a root file system is from being a subvolume.

@@ -2,7 +2,7 @@
 
 mod agent;
 mod auxiliary;
-mod backups;
+pub(crate) mod backups;
 mod checks;
 mod client_watch;
 mod config;
@@ -180,9 +180,12 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         Call::FormerStores(call) => answer(call, |it| {
             backups::former_stores(local, &it.resource, &it.name)
         }),
-        Call::FetchBackup(call) => {
-            answer(call, |it| backups::fetch(local, &it.resource, it.selection))
-        }
+        Call::PrepareRestore(call) => answer(call, |it| {
+            backups::prepare(local, &it.resource, it.selection)
+        }),
+        Call::AwaitRestore(call) => answer(call, |it| {
+            backups::await_restore(local, &it.resource, &it.name)
+        }),
         Call::RestoreContainer(call) => answer(call, |it| {
             backups::restore(local, &it.resource, it.selection)
         }),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::error::Result;
 use crate::event::Observer;
 use crate::repository::{Listing, Repository};
-use crate::restore::{Description, RestoreReport, RestoreSource, fetched};
+use crate::restore::{Description, Purpose, RestorePoint, RestoreReport, RestoreSource};
 use crate::restore_test::{TestOptions, TestReport};
 use crate::status::StatusReport;
 use crate::target::Target;
@@ -87,28 +87,9 @@ impl Backups {
         name: &str,
         observer: &mut dyn Observer,
     ) -> Result<RestoreReport> {
-        self.with_nearest(source, lxcpath.as_ref(), |repository, source| {
-            repository.restore(source, &lxcpath, name, observer)
-        })
-    }
-
-    /// Brings one file or directory back into the container, which may run. `path` is absolute, as the container sees it,
-    /// and may be in its mounted data. What is in the way is kept as `NAME-replaced-TIME`.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Repository::restore`]; `NoSnapshot` if the backup lacks the path; `Busy` if it is or contains a mount
-    /// point of a running container, or is another container's data.
-    pub fn restore_path(
-        &self,
-        source: RestoreSource<'_>,
-        lxcpath: impl AsRef<Path>,
-        path: impl AsRef<Path>,
-        observer: &mut dyn Observer,
-    ) -> Result<RestoreReport> {
-        self.with_nearest(source, lxcpath.as_ref(), |repository, source| {
-            repository.restore_path(source, (lxcpath.as_ref(), path.as_ref()), observer)
-        })
+        let lxcpath = lxcpath.as_ref();
+        self.nearest(source, lxcpath)?
+            .restore(lxcpath, name, observer)
     }
 
     /// Restores a backup under its own name. A stopped container of that name is kept as `NAME-replaced-TIME`, and
@@ -124,41 +105,7 @@ impl Backups {
         observer: &mut dyn Observer,
     ) -> Result<RestoreReport> {
         let lxcpath = lxcpath.as_ref();
-        let download = Repository::new(fetched::directory(lxcpath, source.container()));
-        let replaced = match source.snapshot() {
-            Some(name) if download.has(source.container(), name) => {
-                download.replace(source, lxcpath, observer)
-            }
-            _ => self.with_nearest(source, lxcpath, |repository, source| {
-                repository.replace(source, lxcpath, observer)
-            }),
-        };
-        if download.path().exists() {
-            // A later snapshot run deletes what stays.
-            let _ = fetched::discard(lxcpath, source.container());
-        }
-        replaced
-    }
-
-    /// Downloads or checks what [`replace`](Self::replace) will need for a named snapshot, while the container may still run. An unused download is
-    /// deleted by a snapshot or restore after an hour.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Repository::restore`].
-    pub fn fetch(
-        &self,
-        source: RestoreSource<'_>,
-        lxcpath: impl AsRef<Path>,
-        observer: &mut dyn Observer,
-    ) -> Result<()> {
-        let (lxcpath, container) = (lxcpath.as_ref(), source.container());
-        match self.sender(source) {
-            Some((sender, name)) if sender.can_share((container, &name), lxcpath) => {
-                fetched::note_as_read(lxcpath, (container, &name))
-            }
-            _ => self.repository().fetch(source, lxcpath, observer),
-        }
+        self.nearest(source, lxcpath)?.replace(lxcpath, observer)
     }
 
     /// Checks all stream files, and records the damaged ones on the target. Backups that need such a file then count as
@@ -195,11 +142,10 @@ impl Backups {
         snapshot: Option<&str>,
     ) -> Result<Vec<(String, Result<Description>)>> {
         let repository = self.repository();
-        let describe = |name: &str| match self.sender(RestoreSource::new(name, snapshot)) {
-            Some((sender, time)) if sender.has(name, &time) => {
-                sender.describe(RestoreSource::new(name, Some(&time)))
-            }
-            _ => repository.describe(RestoreSource::new(name, snapshot)),
+        let describe = |name: &str| {
+            let source = RestoreSource::new(name, snapshot);
+            let on_target = || repository.point(source, Purpose::Keep);
+            (self.at_sender(source).map_or_else(on_target, Ok)).map(|point| point.describe())
         };
         let (current, candidates) = match self.selection.is_empty() {
             true => (repository.current_containers()?, repository.containers()?),
@@ -240,7 +186,8 @@ impl Backups {
         Some(name.trim().to_owned()).filter(|name| !name.is_empty() && name.len() <= 255)
     }
 
-    /// Restores each container temporarily in `lxcpath` on this host, and runs a command in it.
+    /// Restores each container temporarily in `lxcpath` on this host, and runs a command in it. If a backup does not
+    /// fit there, the [sender's](Self::sent_from) copy of it is tested.
     ///
     /// # Errors
     ///
@@ -251,11 +198,12 @@ impl Backups {
         options: &TestOptions,
         observer: &mut dyn Observer,
     ) -> Result<TestReport> {
-        self.repository().test_restore(lxcpath, options, observer)
+        let sender = self.snapshots.as_ref().map(Repository::new);
+        (self.repository()).test_copies(sender.as_ref(), lxcpath.as_ref(), options, observer)
     }
 
-    /// The sender's repository, and the name of the snapshot that `source` means. Only the target knows its newest.
-    fn sender(&self, source: RestoreSource<'_>) -> Option<(Repository, String)> {
+    /// The snapshot in the sender's repository that `source` means. Only the target knows its newest.
+    fn at_sender(&self, source: RestoreSource<'_>) -> Option<RestorePoint> {
         let sender = Repository::new(self.snapshots.as_ref()?);
         let newest = || {
             let mut all = self.repository().entries(source.container()).ok()?;
@@ -263,22 +211,21 @@ impl Backups {
             Some(all.pop().filter(|entry| !entry.is_in_future())?.name)
         };
         let name = source.snapshot().map(str::to_owned).or_else(newest)?;
-        Some((sender, name))
+        let source = RestoreSource::new(source.container(), Some(&name));
+        sender.point(source, Purpose::Keep).ok()
     }
 
-    /// Calls `restore` with the sender's repository if that has the snapshot intact, and otherwise with the target.
-    fn with_nearest(
-        &self,
-        source: RestoreSource<'_>,
-        lxcpath: &Path,
-        restore: impl FnOnce(&Repository, RestoreSource<'_>) -> Result<RestoreReport>,
-    ) -> Result<RestoreReport> {
-        let container = source.container();
-        match self.sender(source) {
-            Some((sender, name)) if sender.can_share((container, &name), lxcpath) => {
-                restore(&sender, RestoreSource::new(container, Some(&name)))
-            }
-            _ => restore(&self.repository(), source),
+    /// Finds the copy from which a restore into `lxcpath` is cheapest: the [sender's](Self::sent_from) snapshot, if that
+    /// is intact, and otherwise the target's.
+    ///
+    /// # Errors
+    ///
+    /// `NoRepository`, `NoSnapshot` or `Damaged` if neither is usable.
+    pub fn nearest(&self, source: RestoreSource<'_>, lxcpath: &Path) -> Result<RestorePoint> {
+        let is_usable = |it: &RestorePoint| it.is_prepared(lxcpath) || it.can_share(lxcpath);
+        match self.at_sender(source).filter(is_usable) {
+            Some(point) => Ok(point),
+            None => self.repository().point(source, Purpose::Keep),
         }
     }
 

@@ -48,6 +48,7 @@ impl Manifest {
             aliases: spellings.iter().map(|path| Bytes::of(path)).collect(),
             rootfs: Bytes::of(rootfs),
             filesystem: Some(store),
+            identity: lineage::identity(usage.home()),
             predecessors: lineage::predecessors(usage.home()),
             quota: Quotas::read(root)?.of(root.id()?),
             files: saved.files.into_iter().map(saved_file).collect(),

@@ -101,17 +101,39 @@ impl Error {
     }
 
     pub(crate) fn is_path_too_long(&self) -> bool {
-        let too_long = Some(nix::errno::Errno::ENAMETOOLONG as i32);
-        let mut causes =
-            std::iter::successors(Some(self as &dyn StdError), |&error| error.source());
-        causes.any(|cause| {
-            let cause: &(dyn StdError + 'static) = cause
-                .downcast_ref::<Self>()
-                .map_or(cause, |own| &*own.0.message);
+        self.raw_os_error() == Some(nix::errno::Errno::ENAMETOOLONG as i32)
+    }
+
+    /// Whether a file system or a quota was full, or would have become so.
+    #[must_use]
+    pub fn is_lack_of_space(&self) -> bool {
+        self.causes().any(|cause| {
+            cause.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::StorageFull)
+                || cause.downcast_ref().map(btrfs_ops::Error::kind)
+                    == Some(btrfs_ops::ErrorKind::NoSpace)
+        })
+    }
+
+    /// Returns the error number of the system call that has failed, if one has.
+    #[must_use]
+    pub fn raw_os_error(&self) -> Option<i32> {
+        self.causes().find_map(|cause| {
             let of_btrfs = cause
                 .downcast_ref()
                 .and_then(btrfs_ops::Error::raw_os_error);
-            of_btrfs.or(cause.downcast_ref().and_then(std::io::Error::raw_os_error)) == too_long
+            let of_file = cause
+                .downcast_ref()
+                .and_then(confined_fs::Error::raw_os_error);
+            (of_btrfs.or(of_file)).or(cause.downcast_ref().and_then(io::Error::raw_os_error))
+        })
+    }
+
+    /// The chain of causes, in which each of our own errors is replaced by what it wraps.
+    fn causes(&self) -> impl Iterator<Item = &(dyn StdError + 'static)> {
+        let chain = std::iter::successors(Some(self as &dyn StdError), |&error| error.source());
+        chain.map(|cause| match cause.downcast_ref::<Self>() {
+            Some(own) => &*own.0.message,
+            None => cause,
         })
     }
 

@@ -47,6 +47,8 @@ pub enum Event {
     },
     /// The staging directory of an interrupted restore was removed.
     StagingRemoved(PathBuf),
+    /// A restore has given this path its saved content.
+    Replaced(PathBuf),
     /// A stream is about to be sent, restored or verified. Transfers never overlap.
     TransferStarted(Transfer),
     /// The current transfer has ended, successfully or not.

@@ -24,12 +24,12 @@ use serde::{Deserialize, Serialize};
 use crate::error::{At, Error, Result, ensure, error};
 use crate::event::{Event, Observer};
 
-/// Tells the helper that nothing is frozen any more.
 /// What a snapshot of several subvolumes lacks if its container was not frozen.
-pub const NOT_ONE_MOMENT: &str =
+pub(crate) const NOT_ONE_MOMENT: &str =
     "the consistency between its subvolumes, because the container ran during the snapshot";
 /// How long a container may take to freeze, by default.
 pub(crate) const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Tells the helper that nothing is frozen any more.
 const DONE: &[u8] = b"done";
 const LOCK_FILE: &str = "/run/ha-failover/backup-frozen";
 /// The maximum time to thaw a container of a killed run.
@@ -352,32 +352,6 @@ impl<'a> Freezer<'a> {
         }
         result
     }
-}
-
-/// Calls `work` while a running container is frozen, and returns whether it was. `thaw_helper` is as in
-/// [`SnapshotOptions::thaw_helper`](crate::SnapshotOptions::thaw_helper).
-///
-/// # Errors
-///
-/// `Busy` if a snapshot run does not finish in time; `Lxc` if the container cannot be thawed.
-pub fn while_frozen<T>(
-    container: &Container,
-    thaw_helper: &[OsString],
-    work: impl FnOnce() -> T,
-) -> Result<(T, bool)> {
-    let mut lock = FreezeLock::acquire(THAW_TIMEOUT, &mut ())?;
-    let running = Vec::from_iter((container.state()? == State::Running).then_some(container));
-    let mut freezer = Freezer::new(
-        running,
-        &mut lock,
-        thaw_helper,
-        FREEZE_TIMEOUT,
-        THAW_TIMEOUT,
-    );
-    let is_frozen = freezer.freeze().is_ok() && freezer.not_frozen.is_empty();
-    let result = work();
-    freezer.thaw()?;
-    Ok((result, is_frozen))
 }
 
 /// Calls `work` for each container on a thread of its own, which inherits the blocked signals.

@@ -18,6 +18,7 @@ use crate::target::Target;
 
 /// In the container's directory.
 const PREDECESSORS: &str = ".restored-from";
+const IDENTITY: &str = ".identity";
 
 /// The file systems whose backups a repository continues.
 pub(crate) struct Lineage(HashSet<Uuid>);
@@ -86,6 +87,28 @@ pub(crate) fn inherit(home: &Dir, manifest: &Manifest) -> Result<()> {
     if !stores.is_empty() {
         let text = serde_json::to_vec(&stores).at(home.path())?;
         home.replace(PREDECESSORS, &text, 0o600, None)?;
+    }
+    Ok(())
+}
+
+/// A random text that tells the container in the directory `home` from others that have had its name. It has one from
+/// its first named snapshot on, and keeps it through moves and restores.
+pub(crate) fn identity(home: &Path) -> Option<String> {
+    bounded_read::read_to_string(home.join(IDENTITY), Limit::STATE).ok()
+}
+
+pub(crate) fn ensure_identity(home: &Path) -> Result<()> {
+    if identity(home).is_none() {
+        let random = getrandom::u64().map_err(|error| error!(Io, "no random number: {error}"))?;
+        Dir::open(home)?.replace(IDENTITY, format!("{random:016x}\n").as_bytes(), 0o600, None)?;
+    }
+    Ok(())
+}
+
+/// A snapshot that is older than the identity counts as one of the container at `place`.
+pub(crate) fn inherit_identity(home: &Dir, manifest: &Manifest, place: &Path) -> Result<()> {
+    if let Some(text) = manifest.identity.clone().or_else(|| identity(place)) {
+        home.replace(IDENTITY, text.as_bytes(), 0o600, None)?;
     }
     Ok(())
 }

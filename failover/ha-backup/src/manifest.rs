@@ -74,6 +74,9 @@ pub(crate) struct MountSource {
     /// The other container in whose directory it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) owner: Option<String>,
+    /// The container cannot write to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) read_only: bool,
 }
 
 /// A file that the configuration names.
@@ -118,6 +121,9 @@ pub(crate) struct Manifest {
     /// When the container's directory was created, which tells it from others that have had its name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) created: Option<SystemTime>,
+    /// See [`lineage::identity`](crate::lineage::identity).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) identity: Option<String>,
     /// The file systems from whose backups the container was restored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) predecessors: Vec<Uuid>,
@@ -151,6 +157,9 @@ pub(crate) struct Manifest {
     /// Likewise, the paths whose links are gone, each with the path that it led to.
     #[serde(skip)]
     pub(crate) resolved: Vec<(PathBuf, PathBuf)>,
+    /// Likewise, whether the files of included directories were not saved, as by release 0.2.1.
+    #[serde(skip)]
+    pub(crate) lacks_directories: bool,
     /// See [`SnapshotOptions::annotate`](crate::SnapshotOptions::annotate).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) annotation: Option<String>,

@@ -27,7 +27,7 @@ use nix::fcntl::{Flock, FlockArg};
 use node_ops::shown;
 
 pub use self::arrival::Arrival;
-pub use self::departure::{Adapt, Departure};
+pub use self::departure::Departure;
 pub use self::target::move_backups;
 use crate::error::{Result, error};
 

@@ -6,11 +6,11 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use btrfs_ops::{Subvolume, Uuid, filesystem_info};
+use btrfs_ops::{Access, Subvolume, Uuid, filesystem_info};
 use confined_fs::{Dir, Inode};
 use ha_container::subvolumes::{as_subvolume, remove_tree};
 use ha_container::users::Neighbours;
-use ha_container::{Bytes, Place, Usage, Used};
+use ha_container::{Bytes, Place, Role, Usage, Used};
 
 use crate::error::Result;
 use crate::manifest::MountSource;
@@ -65,7 +65,7 @@ pub(crate) fn select(
     let mut data = Vec::from_iter(data);
     // The outer ones first.
     data.sort_by_key(|(_, real)| real.components().count());
-    for (used, real) in data {
+    for (used, real) in data.iter().copied() {
         if let Some((outer, _)) = included.iter().find(|(_, outer)| real.starts_with(outer)) {
             // Under another spelling it would not follow the outer one to a new place.
             included.extend(
@@ -85,7 +85,11 @@ pub(crate) fn select(
             Place::Home(path) => (path, None),
             _ => (used.path.clone(), neighbours.owner_of(real)),
         };
+        let is_written = |(used, inner): &&(Used, PathBuf)| {
+            inner.starts_with(real) && matches!(used.role, Role::Mount { writable: true, .. })
+        };
         let source = MountSource {
+            read_only: !data.iter().any(is_written) || subvolume.info()?.access == Access::ReadOnly,
             path: Bytes::of(&path),
             real: Bytes::of(real),
             within: Bytes::of(within),

@@ -27,6 +27,8 @@ pub enum RestoreNote {
     MountsSkipped(Vec<PathBuf>),
     /// A restore test ran without the hooks and scripts of these keys, which run on the host.
     HooksSkipped(Vec<String>),
+    /// A restore test has used the sender's snapshot, because the store has no room for the backup.
+    NotDownloaded,
     /// The original mounts the same host data.
     SharedMounts(Vec<PathBuf>),
     /// The original claims the same physical interface.
@@ -48,6 +50,8 @@ pub enum RestoreNote {
         /// Who uses it, and how.
         user: String,
     },
+    /// A rollback has left this as it is, because the snapshot lacks it.
+    NotInSnapshot(String),
     /// The mounted data that was in the way is now at this path.
     DataSetAside(PathBuf),
     /// The container that was replaced now has this name.
@@ -84,6 +88,9 @@ impl fmt::Display for RestoreNote {
             Self::HooksSkipped(keys) => {
                 write!(f, "not run during the test: {}", shown(&keys.join(", ")))
             }
+            Self::NotDownloaded => f.write_str(
+                "the store has no room for a download, so its own copy of this backup was tested",
+            ),
             Self::SharedMounts(paths) => write!(
                 f,
                 "same mounts as the original: {}; change them before running both",
@@ -110,6 +117,9 @@ impl fmt::Display for RestoreNote {
                 shown(path),
                 shown(user)
             ),
+            Self::NotInSnapshot(what) => {
+                write!(f, "unchanged, because the snapshot lacks it: {what}")
+            }
             Self::DataSetAside(path) => write!(
                 f,
                 "the replaced data is in {} until you delete it",

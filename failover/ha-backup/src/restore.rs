@@ -1,17 +1,21 @@
-//! Creates a container from a snapshot.
+//! Brings a container back from a restore point.
+//!
+//! Every restore has two phases. [`RestorePoint::stage`] assembles the container and its mounted data beside their places,
+//! which takes long and may fail, but disturbs nothing that runs. [`StagingDir::commit`] then only renames.
 
 mod config;
-pub(crate) mod fetched;
 mod isolate;
 mod mounted;
 mod one_path;
+mod point;
+mod rollback;
 mod rootfs;
 pub(crate) mod seal;
-mod swaps;
+pub(crate) mod swaps;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use confined_fs::Dir;
+use confined_fs::{Dir, Loss};
 use ha_container::users::Neighbours;
 use ha_container::{Budget, Role};
 use lxc_rs::{ContainerName, LxcPath};
@@ -21,107 +25,22 @@ use node_ops::shown;
 use self::config::ConfigRestore;
 pub(crate) use self::config::Purpose;
 use self::mounted::MountedRestore;
+pub use self::point::{Description, RestorePoint, RestoreSource};
+use self::rollback::Present;
 pub(crate) use self::rootfs::Counted;
 use self::rootfs::RootfsRestore;
-use self::swaps::Swaps;
-use crate::catalogue::{Entry, newest, parse_config};
-use crate::chain::mark_broken;
-use crate::error::{At, Result, ensure, error};
+use crate::error::{At, Error, Result, ensure, error};
 use crate::event::Observer;
-use crate::layout::{CONFIG, CONFIG_LIMIT, require_btrfs, snapshot_name};
+use crate::layout::require_btrfs;
 use crate::lineage;
-use crate::location::Streams;
 use crate::manifest::Manifest;
 use crate::note::RestoreNote;
-use crate::repository::{Repository, name_list};
+use crate::repository::Repository;
+use crate::snapshot::SnapshotOptions;
 use crate::staging::{StagingDir, open_lxcpath, remove_abandoned};
 
 /// `HOST_NAME_MAX` of linux/limits.h, the tightest limit on the name of a container.
 pub(crate) const HOST_NAME_MAX: usize = 64;
-
-/// The snapshot to restore.
-#[derive(Clone, Copy, Debug)]
-pub struct RestoreSource<'a> {
-    container: &'a str,
-    snapshot: Option<&'a str>,
-}
-
-impl<'a> RestoreSource<'a> {
-    /// Selects a snapshot of `container` by name, or with `None` the newest. That is refused if it is damaged, or if one is
-    /// dated in the future: an older one must be named.
-    #[must_use]
-    pub fn new(container: &'a str, snapshot: Option<&'a str>) -> Self {
-        Self {
-            container,
-            snapshot,
-        }
-    }
-
-    pub(crate) fn container(&self) -> &'a str {
-        self.container
-    }
-
-    pub(crate) fn snapshot(&self) -> Option<&'a str> {
-        self.snapshot
-    }
-
-    fn find<'e>(&self, dir: &Path, all: &'e [Entry], purpose: Purpose) -> Result<&'e Entry> {
-        // A test replaces nothing, so a wrong clock need not stop it.
-        let counts =
-            |it: &&Entry| !it.is_absent() && !(purpose == Purpose::Test && it.is_in_future());
-        let entry = match self.snapshot {
-            Some(name) => all.iter().find(|entry| entry.name == name),
-            None => all.iter().rfind(counts).or(all.last()),
-        };
-        let entry = entry.ok_or_else(|| {
-            error!(
-                NoSnapshot,
-                "{}: no snapshot {}; found: {}",
-                shown(dir),
-                shown(self.snapshot.unwrap_or_default()),
-                name_list(all.iter().map(|entry| entry.name.as_str()))
-            )
-        })?;
-        let (dir, name) = (shown(dir), &entry.name);
-        let other = newest(all).map_or_else(String::new, |it| {
-            format!(
-                "; `--snapshot {}` selects the newest intact one before now",
-                it.name
-            )
-        });
-        if let Some(defect) = entry.defect() {
-            return Err(error!(
-                Damaged,
-                "{dir}/{name} cannot be restored: {defect}{other}"
-            ));
-        }
-        ensure!(
-            self.snapshot.is_some() || !entry.is_in_future(),
-            NoSnapshot,
-            "{dir}: {name} is dated in the future; correct this host's clock, or name a snapshot{other}"
-        );
-        Ok(entry)
-    }
-}
-
-/// A backup, as [`Backups::describe`](crate::Backups::describe) finds it.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct Description {
-    /// The container's name.
-    pub container: String,
-    /// The snapshot's name.
-    pub snapshot: String,
-    /// The file system on which it was taken; old releases name none.
-    pub store: Option<btrfs_ops::Uuid>,
-    /// The text that was [stored with it](crate::SnapshotOptions::annotate).
-    pub annotation: Option<String>,
-    /// The containers to restore first: it mounts from their directories, or a part of what they mount.
-    pub needs: Vec<String>,
-    /// The mount entries for which a restore brings no data, such as those of the host's directories.
-    pub host_mounts: Vec<ha_container::MountEntry>,
-    pub(crate) mounts: Vec<PathBuf>,
-}
 
 /// The result of [`Repository::restore`].
 #[derive(Debug)]
@@ -185,154 +104,174 @@ impl Repository {
         observer: &mut dyn Observer,
     ) -> Result<RestoreReport> {
         let lxcpath = prepare_lxcpath(lxcpath.as_ref(), observer)?;
-        let name = ContainerName::new(name)?;
-        let dir = lxcpath.as_path().join(name.as_str());
-        ensure!(
-            Dir::open(lxcpath.as_path())?.find(name.as_str())?.is_none(),
-            AlreadyExists,
-            "{} already exists; restore under another name",
-            shown(&dir)
-        );
-        let (staging, swaps, report) =
-            self.stage(source, &lxcpath, &name, Purpose::Keep, observer)?;
-        swaps.commit(None, || staging.finish())?;
-        Ok(report)
+        require_free(&lxcpath, &ContainerName::new(name)?)?;
+        (self.point(source, Purpose::Keep)?).restore(lxcpath.as_path(), name, observer)
     }
+}
 
-    /// Restores a container under its own name, and renames what is in the way.
-    pub(crate) fn replace(
+/// Copies a container as it is now, to the new, stopped container `name`. The copy is what [`Repository::restore`] makes of
+/// a [snapshot](Repository::snapshot), and shares its blocks with the original.
+///
+/// # Errors
+///
+/// Those of the two.
+pub fn clone_container(
+    (lxcpath, container): (&Path, &str),
+    name: &str,
+    options: &SnapshotOptions,
+    observer: &mut dyn Observer,
+) -> Result<RestoreReport> {
+    let scratch = StagingDir::begin(lxcpath, &temporary_name(name, "clone")?)?;
+    let repository = Repository::new(scratch.lxcpath()).select([container]);
+    let cloned = (repository.snapshot(lxcpath, options, observer)).and_then(|mut taken| {
+        Error::combine(&mut taken.failures)?;
+        let source = RestoreSource::new(container, Some(&taken.name));
+        repository.restore(source, lxcpath, name, observer)
+    });
+    // A later snapshot run deletes what stays.
+    let _ = scratch.remove();
+    cloned
+}
+
+#[allow(
+    clippy::missing_errors_doc,
+    reason = "those of the methods that they name"
+)]
+impl RestorePoint {
+    /// Does what [`Repository::restore`] does.
+    pub fn restore(
         &self,
-        source: RestoreSource<'_>,
         lxcpath: &Path,
+        name: &str,
         observer: &mut dyn Observer,
     ) -> Result<RestoreReport> {
         let (lxcpath, name) = (
             prepare_lxcpath(lxcpath, observer)?,
-            ContainerName::new(source.container)?,
+            ContainerName::new(name)?,
         );
-        require_stopped(&lxcpath, &name)?;
-        let suffix = replaced_suffix();
-        let (staging, swaps, mut report) =
-            self.stage(source, &lxcpath, &name, Purpose::Replace, observer)?;
-        let (aside, mut existed) = (with_suffix(source.container, &suffix), false);
-        // The transfer may have taken hours.
-        let is_free = require_stopped(&lxcpath, &name)
-            .and_then(|()| require_no_loss(&lxcpath, &name, &staging));
-        let set_aside = || staging.set_aside(&aside).map(|it| existed = it);
-        match is_free.and_then(|()| swaps.commit(Some(&suffix), set_aside)) {
-            Ok(notes) => report.notes.extend(notes),
-            Err(error) => return staging.remove().and(Err(error)),
-        }
-        report
-            .notes
-            .extend(existed.then_some(RestoreNote::ContainerSetAside(aside)));
-        staging.finish()?;
+        require_free(&lxcpath, &name)?;
+        let (mut staging, report) = self.stage(&lxcpath, &name, Purpose::Keep, observer)?;
+        let committed = require_free(&lxcpath, &name).and_then(|()| staging.commit(observer));
+        committed.and(staging.remove())?;
         Ok(report)
     }
 
-    pub(crate) fn describe(&self, source: RestoreSource<'_>) -> Result<Description> {
-        let all = self.restorable_entries(source.container)?;
-        let entry = source.find(&self.dir.join(source.container), &all, Purpose::Keep)?;
-        let (config, manifest) = self.read_config(source.container, entry)?;
-        Ok(Description {
-            host_mounts: manifest.host_mounts(&config),
-            container: source.container.to_owned(),
-            snapshot: entry.name.clone(),
-            store: manifest.filesystem,
-            needs: manifest
-                .mount_sources()
-                .filter_map(|it| it.owner.clone())
-                .collect(),
-            mounts: manifest
-                .mount_sources()
-                .map(|it| it.real.path().to_owned())
-                .collect(),
-            annotation: manifest.annotation,
-        })
+    /// Does the slow part of [`replace`](Self::replace) while the container may still run, and returns the notes about
+    /// it. What is still unused after an hour is deleted by the next snapshot or restore.
+    pub fn prepare_replace(
+        &self,
+        lxcpath: &Path,
+        observer: &mut dyn Observer,
+    ) -> Result<RestoreReport> {
+        self.prepare(lxcpath, Purpose::Replace, observer)
     }
 
-    /// The entries as a restore gets them, with the damage of their chains.
-    fn restorable_entries(&self, container: &str) -> Result<Vec<Entry>> {
-        let mut all = self.as_served(self.required_entries(container)?);
-        mark_broken(&mut all);
-        Ok(all)
+    /// Does what [`Backups::replace`](crate::Backups::replace) does.
+    pub fn replace(&self, lxcpath: &Path, observer: &mut dyn Observer) -> Result<RestoreReport> {
+        let (staging, report) = self.commit(lxcpath, Purpose::Replace, observer)?;
+        // The container is restored, and a later snapshot run deletes what stays.
+        let _ = staging.remove();
+        Ok(report)
     }
 
-    fn read_config(&self, container: &str, entry: &Entry) -> Result<(Vec<u8>, Manifest)> {
-        let file = format!("{}{CONFIG}", entry.name);
-        let text = self.read(container, &file, CONFIG_LIMIT)?;
-        parse_config(text.as_deref(), &self.dir.join(container).join(file))
+    /// Stages the container under its own name, and leaves that for a later [`commit`](Self::commit).
+    fn prepare(
+        &self,
+        lxcpath: &Path,
+        purpose: Purpose,
+        observer: &mut dyn Observer,
+    ) -> Result<RestoreReport> {
+        let lxcpath = prepare_lxcpath(lxcpath, observer)?;
+        let name = ContainerName::new(&*self.container)?;
+        let (staging, report) = self.stage(&lxcpath, &name, purpose, observer)?;
+        // The neighbours that run now may be stopped before the commit.
+        let is_harmless = match purpose {
+            Purpose::Replace => require_no_loss(&lxcpath, &name, &staging, &[]),
+            _ => Ok(()),
+        };
+        match is_harmless.and_then(|()| staging.save()) {
+            Ok(()) => Ok(report),
+            Err(error) => staging.remove().and(Err(error)),
+        }
+    }
+
+    /// Whether [`commit`](Self::commit) would find its work prepared.
+    pub(crate) fn is_prepared(&self, lxcpath: &Path) -> bool {
+        StagingDir::is_prepared(lxcpath, &self.container, &self.key(Purpose::Replace))
+    }
+
+    /// Puts the container in the place of the stopped one of its name. It is staged first, unless that has been done.
+    fn commit(
+        &self,
+        lxcpath: &Path,
+        purpose: Purpose,
+        observer: &mut dyn Observer,
+    ) -> Result<(StagingDir, RestoreReport)> {
+        let (path, name) = (
+            open_lxcpath(lxcpath)?,
+            ContainerName::new(&*self.container)?,
+        );
+        require_stopped(&path, &name)?;
+        let (mut staging, mut report) =
+            match StagingDir::resume(lxcpath, &name, &self.key(purpose))? {
+                Some(staging) => {
+                    let report = self.report(&name, staging.plan.omitted.clone(), Vec::new());
+                    (staging, report)
+                }
+                None => self.stage(
+                    &prepare_lxcpath(lxcpath, observer)?,
+                    &name,
+                    purpose,
+                    observer,
+                )?,
+            };
+        // The transfer may have taken hours.
+        let mut is_free = require_stopped(&path, &name);
+        if purpose == Purpose::Replace {
+            is_free = is_free
+                .and_then(|()| require_no_loss(&path, &name, &staging, &lxc_rs::active(&path)?));
+        }
+        match is_free.and_then(|()| staging.commit(observer)) {
+            Ok(notes) => report.notes.extend(notes),
+            Err(error) => return staging.remove().and(Err(error)),
+        }
+        Ok((staging, report))
+    }
+
+    /// Tells one staging of a container from another.
+    fn key(&self, purpose: Purpose) -> String {
+        let origin = self.entry.state.origin().map(|it| it.to_string());
+        format!("{purpose:?} {} {}", self.name, origin.unwrap_or_default())
+    }
+
+    fn report(
+        &self,
+        name: &ContainerName,
+        omitted: Vec<String>,
+        notes: Vec<RestoreNote>,
+    ) -> RestoreReport {
+        RestoreReport {
+            container: name.to_string(),
+            original: self.container.clone(),
+            snapshot: self.name.clone(),
+            omitted,
+            notes,
+            in_future: self.in_future.clone(),
+        }
     }
 
     /// Assembles the container in a staging directory, which is removed on failure.
     pub(crate) fn stage(
         &self,
-        source: RestoreSource<'_>,
         lxcpath: &LxcPath,
         name: &ContainerName,
         purpose: Purpose,
         observer: &mut dyn Observer,
-    ) -> Result<(StagingDir, Swaps, RestoreReport)> {
-        let all = self.restorable_entries(source.container)?;
-        let dir = self.dir.join(source.container);
-        let entry = source.find(&dir, &all, purpose)?;
-        let in_future = all.iter().rev();
-        let in_future = in_future.filter(|it| source.snapshot.is_none() && it.is_in_future());
-        let in_future = in_future.map(|it| it.name.clone()).collect();
-        let mut notes = Vec::new();
-        let (saved_config, mut manifest) = self.read_config(source.container, entry)?;
-        let staging = StagingDir::begin(lxcpath.as_path(), name)?;
-        let mut swaps = Swaps::default();
-        let mut assemble = || {
-            let home = staging.create_home()?;
-            let mut budget = Budget::for_restore(&home).at(home.path())?;
-            let rootfs = RootfsRestore {
-                home: &home,
-                dir: &dir,
-                streams: Streams {
-                    repository: self,
-                    container: source.container,
-                },
-                all: &all,
-                entry,
-            };
-            rootfs.run(&mut manifest, &mut budget, observer)?;
-            let is_temporary = matches!(purpose, Purpose::Test | Purpose::Read);
-            if is_temporary {
-                // It would count against the limits of the original's groups.
-                manifest.forget_quotas();
-            }
-            let place = lxcpath.container_dir(name);
-            let keeps_name = !is_temporary && name.as_str() == source.container;
-            if keeps_name {
-                lineage::inherit(&home, &manifest)?;
-            }
-            let mut mounted = MountedRestore {
-                home: &home,
-                original_place: keeps_name.then_some(&place),
-                replaces: purpose == Purpose::Replace,
-                swaps: &mut swaps,
-            };
-            let mut lost = mounted.run(&mut manifest, &mut budget, &mut notes)?;
-            let config = ConfigRestore {
-                home: &home,
-                lxcpath,
-                original: source.container,
-                name,
-                manifest: &manifest,
-                purpose,
-            };
-            lost.extend(config.run(&saved_config, &mut notes)?);
-            let root = seal::Tree {
-                name: "rootfs",
-                flags: &manifest.flags,
-                quota: &manifest.quota,
-                nested: &manifest.nested,
-            };
-            lost.extend(seal::seal(&home, &root, &manifest, &mut budget)?);
-            Result::<_>::Ok(lost)
-        };
-        match assemble() {
+    ) -> Result<(StagingDir, RestoreReport)> {
+        let mut staging = StagingDir::begin(lxcpath.as_path(), name)?;
+        let (mut manifest, mut notes) = (self.manifest.clone(), Vec::new());
+        let place = (lxcpath, name, purpose);
+        match self.assemble(&mut staging, place, (&mut manifest, &mut notes), observer) {
             Ok(lost) => manifest.omitted.extend(ha_container::described(&lost)),
             Err(error) => {
                 return Err(match staging.remove() {
@@ -343,21 +282,92 @@ impl Repository {
                 });
             }
         }
-        let report = RestoreReport {
-            container: name.to_string(),
-            original: source.container.to_owned(),
-            snapshot: entry.name.clone(),
-            omitted: manifest.omitted,
-            notes,
-            in_future,
+        staging.plan.key = self.key(purpose);
+        staging.plan.omitted.clone_from(&manifest.omitted);
+        Ok((staging, self.report(name, manifest.omitted, notes)))
+    }
+
+    /// Returns what had to be left out.
+    fn assemble(
+        &self,
+        staging: &mut StagingDir,
+        (lxcpath, name, purpose): (&LxcPath, &ContainerName, Purpose),
+        (manifest, notes): (&mut Manifest, &mut Vec<RestoreNote>),
+        observer: &mut dyn Observer,
+    ) -> Result<Vec<Loss>> {
+        let (home, place) = (staging.create_home()?, lxcpath.container_dir(name));
+        let present = (purpose == Purpose::RollBack)
+            .then(|| Present::read(&place, self, manifest, notes))
+            .transpose()?;
+        let mut budget = Budget::for_restore(&home).at(home.path())?;
+        RootfsRestore {
+            home: &home,
+            point: self,
+        }
+        .run(manifest, &mut budget, observer)?;
+        let is_temporary = matches!(purpose, Purpose::Test | Purpose::Read);
+        if is_temporary {
+            // It would count against the limits of the original's groups.
+            manifest.forget_quotas();
+        }
+        let keeps_name = !is_temporary && name.as_str() == self.container;
+        let mut mounted = MountedRestore {
+            home: &home,
+            original_place: keeps_name.then_some(&place),
+            replaces: purpose != Purpose::Keep,
+            present: present.as_ref(),
+            swaps: &mut staging.plan.swaps,
         };
-        Ok((staging, swaps, report))
+        let mut lost = mounted.run(manifest, &mut budget, notes)?;
+        let root = seal::Tree {
+            name: Path::new("rootfs"),
+            flags: &manifest.flags,
+            quota: &manifest.quota,
+            nested: &manifest.nested,
+        };
+        if let Some(present) = present {
+            let seal = |dir: &Dir, name: &Path| {
+                seal::seal(dir, &seal::Tree { name, ..root }, manifest, &mut budget)
+            };
+            let saved = (&self.config[..], &*manifest);
+            lost.extend(present.stage(&home, saved, &mut staging.plan, notes, seal)?);
+            return Ok(lost);
+        }
+        if keeps_name {
+            lineage::inherit(&home, manifest)?;
+            lineage::inherit_identity(&home, manifest, &place)?;
+        }
+        let config = ConfigRestore {
+            home: &home,
+            lxcpath,
+            original: &self.container,
+            name,
+            manifest,
+            purpose,
+        };
+        lost.extend(config.run(&self.config, notes)?);
+        lost.extend(seal::seal(&home, &root, manifest, &mut budget)?);
+        if !is_temporary {
+            (staging.plan.swaps).add_container(lxcpath.as_path(), home.path())?;
+        }
+        Ok(lost)
     }
 }
 
-/// What is appended to the name of something that a restore replaces now.
-fn replaced_suffix() -> String {
-    format!("-replaced-{}", snapshot_name(jiff::Timestamp::now()))
+/// The name of a container that only this process uses.
+pub(crate) fn temporary_name(container: &str, task: &str) -> Result<ContainerName> {
+    let suffix = format!("-{task}-{}", std::process::id());
+    Ok(ContainerName::new(with_suffix(container, &suffix))?)
+}
+
+fn require_free(lxcpath: &LxcPath, name: &ContainerName) -> Result<()> {
+    ensure!(
+        Dir::open(lxcpath.as_path())?.find(name.as_str())?.is_none(),
+        AlreadyExists,
+        "{} already exists; restore under another name",
+        shown(&lxcpath.container_dir(name))
+    );
+    Ok(())
 }
 
 fn require_stopped(lxcpath: &LxcPath, name: &ContainerName) -> Result<()> {
@@ -371,13 +381,23 @@ fn require_stopped(lxcpath: &LxcPath, name: &ContainerName) -> Result<()> {
 }
 
 /// Refuses to take something from a neighbour that uses the directory of the container that is replaced.
-fn require_no_loss(lxcpath: &LxcPath, name: &ContainerName, staging: &StagingDir) -> Result<()> {
+fn require_no_loss(
+    lxcpath: &LxcPath,
+    name: &ContainerName,
+    staging: &StagingDir,
+    running: &[ContainerName],
+) -> Result<()> {
     let home = resolve(&lxcpath.container_dir(name));
     let Ok(present) = Dir::open(&home) else {
         return Ok(());
     };
+    ensure!(
+        Dir::open(lxcpath.as_path())?.dir(name.as_str()).is_ok(),
+        InvalidInput,
+        "{} is a symbolic link; put what it leads to in its place",
+        shown(&lxcpath.container_dir(name))
+    );
     let restored = Dir::open(staging.lxcpath())?.dir(name.as_str())?;
-    let running = lxc_rs::active(lxcpath)?;
     for (user, used, path) in Neighbours::read(&home, [lxcpath.as_path()]).paths() {
         let Ok(path) = path.strip_prefix(&home) else {
             continue;

@@ -9,8 +9,9 @@ use node_ops::shown;
 use crate::error::{Error, Result, ensure};
 use crate::event::Observer;
 use crate::freeze::block_signals;
+use crate::note::RestoreNote;
 use crate::repository::Repository;
-use crate::restore::{Purpose, RestoreReport, RestoreSource, prepare_lxcpath, with_suffix};
+use crate::restore::{Purpose, RestoreReport, RestoreSource, prepare_lxcpath, temporary_name};
 use crate::staging::StagingDir;
 
 /// Options of [`Repository::test_restore`].
@@ -107,6 +108,17 @@ impl Repository {
         options: &TestOptions,
         observer: &mut dyn Observer,
     ) -> Result<TestReport> {
+        self.test_copies(None, lxcpath.as_ref(), options, observer)
+    }
+
+    /// A backup that does not fit into `lxcpath` is tested with its snapshot in the `sender`'s repository.
+    pub(crate) fn test_copies(
+        &self,
+        sender: Option<&Self>,
+        lxcpath: &Path,
+        options: &TestOptions,
+        observer: &mut dyn Observer,
+    ) -> Result<TestReport> {
         let containers = self.selected()?;
         ensure!(
             !containers.is_empty(),
@@ -114,10 +126,10 @@ impl Repository {
             "no snapshots in {}",
             self.place()
         );
-        let lxcpath = prepare_lxcpath(lxcpath.as_ref(), observer)?;
+        let lxcpath = prepare_lxcpath(lxcpath, observer)?;
         let mut report = TestReport::default();
         for container in &containers {
-            match self.test_container(container, &lxcpath, options, observer) {
+            match self.test_container(sender, container, &lxcpath, options, observer) {
                 Ok(passed) => report.passed.push(passed),
                 Err(error) => report.failures.push(error.context(shown(container))),
             }
@@ -133,15 +145,29 @@ impl Repository {
 
     fn test_container(
         &self,
+        sender: Option<&Self>,
         container: &str,
         lxcpath: &LxcPath,
         options: &TestOptions,
         observer: &mut dyn Observer,
     ) -> Result<PassedTest> {
         let started = Instant::now();
-        let name = ContainerName::new(temporary_name(container, std::process::id()))?;
+        let name = temporary_name(container, "restore-test")?;
         let source = RestoreSource::new(container, options.snapshot.as_deref());
-        let (staging, _, restore) = self.stage(source, lxcpath, &name, Purpose::Test, observer)?;
+        let point = self.point(source, Purpose::Test)?;
+        let (staging, restore) = match point.stage(lxcpath, &name, Purpose::Test, observer) {
+            Err(error) if error.is_lack_of_space() => {
+                let source = RestoreSource::new(container, Some(&point.name));
+                let near = sender.and_then(|it| it.point(source, Purpose::Test).ok());
+                let near = near.filter(|it| it.entry.state.origin() == point.entry.state.origin());
+                let (staging, mut restore) =
+                    near.ok_or(error)?
+                        .stage(lxcpath, &name, Purpose::Test, observer)?;
+                restore.notes.push(RestoreNote::NotDownloaded);
+                (staging, restore)
+            }
+            staged => staged?,
+        };
         let restore_time = started.elapsed();
         // A signal would leave the copy running.
         let mask = block_signals();
@@ -160,10 +186,6 @@ impl Repository {
             record_error: recorded.err(),
         })
     }
-}
-
-fn temporary_name(container: &str, pid: u32) -> String {
-    with_suffix(container, &format!("-restore-test-{pid}"))
 }
 
 /// A container must not be able to forge or flood log lines.
@@ -203,15 +225,20 @@ fn start_and_run(
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::restore::HOST_NAME_MAX;
 
     #[test]
     fn temporary_name_of_a_restore_test_never_exceeds_the_host_name_limit() {
-        assert_eq!(temporary_name("web", 7), "web-restore-test-7");
+        let name_of = |it: &str| temporary_name(it, "restore-test").unwrap().to_string();
+        assert_eq!(
+            name_of("web"),
+            format!("web-restore-test-{}", std::process::id())
+        );
         for letter in ["a", "ä", "語"] {
             for length in 1..=ContainerName::MAX / letter.len() {
-                let name = temporary_name(&letter.repeat(length), u32::MAX);
+                let name = name_of(&letter.repeat(length));
                 assert!(name.len() <= HOST_NAME_MAX && name.starts_with(letter));
             }
         }

@@ -4,6 +4,9 @@
 //! when they are complete. No program mistakes them for containers of LXCPATH, because the name of the directory begins
 //! with a dot. The process that creates one holds a lock on the directory, which the kernel releases when the process
 //! dies. So a later run can recognize what a killed run has left, and deletes it.
+//!
+//! A restore that is ready has its [`Plan`] in the directory. With that, another process can commit it, or complete an
+//! interrupted commit.
 
 use std::fs::File;
 use std::io;
@@ -12,16 +15,21 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
+use bounded_read::Limit;
 use confined_fs::Dir;
 use ha_container::subvolumes::remove_tree;
+use ha_container::{Usage, exposure};
 use lxc_rs::{Container, ContainerName, ErrorKind, LxcPath};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use node_ops::shown;
+use serde::{Deserialize, Serialize};
 
 use crate::error::{At, Context, Error, Result, ensure, error};
 use crate::event::{Event, Observer};
-use crate::restore::fetched;
+use crate::layout::CONFIG_LIMIT;
+use crate::note::RestoreNote;
+use crate::restore::swaps::Swaps;
 
 const PREFIX: &str = ".backup-unfinished.";
 /// The start of the configuration that a replaced container gets, and the file with its former one.
@@ -34,12 +42,43 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that a process may take to lock the directory that it has created.
 const LOCK_GRACE: Duration = Duration::from_secs(60);
 
+/// No container can have this name.
+const PLAN: &str = ".plan.json";
+/// A plan that nobody has committed for this long is a leftover.
+const PLAN_LIFETIME: Duration = Duration::from_secs(3600);
+
+/// What remains to be done for a restore that is staged. The field names are a stored format.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Plan {
+    /// Names the restore point, and the kind of restore.
+    pub(crate) key: String,
+    pub(crate) swaps: Swaps,
+    /// The container's directory stays, and must get the owner that its new ID map needs.
+    pub(crate) changes_id_map: bool,
+    pub(crate) omitted: Vec<String>,
+}
+
+impl Plan {
+    fn read(lxcpath: &Path, container: &str) -> Result<Option<Self>> {
+        let path = lxcpath.join(format!("{PREFIX}{container}/{PLAN}"));
+        match bounded_read::read(&path, CONFIG_LIMIT) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            text => serde_json::from_slice(&text.at(&path)?).at(&path),
+        }
+    }
+
+    fn is_for(&self, key: &str) -> bool {
+        self.key == key && self.swaps.are_current()
+    }
+}
+
 /// The locked directory in which a container is assembled.
 pub(crate) struct StagingDir {
     _lock: Flock<File>,
     lxcpath: Dir,
     dir: Dir,
     name: ContainerName,
+    pub(crate) plan: Plan,
 }
 
 impl StagingDir {
@@ -48,16 +87,20 @@ impl StagingDir {
         let lxcpath = Dir::open(lxcpath)?;
         // An unprivileged container must be able to pass through it in a restore test.
         let dir = lxcpath.create_dirs(dir_name(name), 0o711)?;
-        let Some(staging) = Self::lock(&lxcpath, name)? else {
-            return Err(error!(
-                Busy,
-                "container {} is being restored by another process (in {})",
-                shown(name.as_str()),
-                shown(dir.path())
-            ));
-        };
+        let mut staging = Self::lock(&lxcpath, name)?.ok_or_else(|| busy(dir.path(), name))?;
         staging.empty()?;
         Ok(staging)
+    }
+
+    /// Whether the restore `key` of a container is staged, and can still be committed.
+    pub(crate) fn is_prepared(lxcpath: &Path, container: &str, key: &str) -> bool {
+        Plan::read(lxcpath, container).is_ok_and(|plan| plan.is_some_and(|it| it.is_for(key)))
+    }
+
+    /// Takes over the directory of such a restore.
+    pub(crate) fn resume(lxcpath: &Path, name: &ContainerName, key: &str) -> Result<Option<Self>> {
+        let staging = Self::lock(&Dir::open(lxcpath)?, name)?;
+        Ok(staging.filter(|it| it.plan.is_for(key)))
     }
 
     /// The directory, which is an lxcpath of its own.
@@ -70,39 +113,50 @@ impl StagingDir {
         Ok(self.dir.create_dir(self.name.as_str(), 0o770)?)
     }
 
-    /// Moves the container to its final place, which must be free.
-    pub(crate) fn finish(self) -> Result<()> {
-        let name = self.name.as_str();
-        let flushed = nix::unistd::syncfs(&self.dir).at(self.dir.path());
-        let moved = flushed.and_then(|()| {
-            self.lxcpath
-                .rename(Path::new(&dir_name(&self.name)).join(name), name)?;
-            Ok(self.lxcpath.sync()?)
-        });
-        moved.and(self.remove())
+    /// Makes the copies durable, and then the plan.
+    pub(crate) fn save(&self) -> Result<()> {
+        let text = serde_json::to_vec(&self.plan).at(self.dir.path())?;
+        self.flush()?;
+        Ok(self.dir.replace(PLAN, &text, 0o600, None)?)
     }
 
-    /// Renames the stopped container that is in the final place, if there is one, and keeps it from starting.
-    pub(crate) fn set_aside(&self, new_name: &str) -> Result<bool> {
-        let Some(present) = self.lxcpath.find(self.name.as_str())? else {
-            return Ok(false);
-        };
-        let home = present.open_dir()?;
-        self.lxcpath.rename(self.name.as_str(), new_name)?;
-        if home.find("config")?.is_some() {
-            home.remove(FORMER_CONFIG)?;
-            home.rename("config", FORMER_CONFIG)?;
+    /// Moves the copies to their places. Returns notes about what was there.
+    pub(crate) fn commit(&mut self, observer: &mut dyn Observer) -> Result<Vec<RestoreNote>> {
+        if self.dir.find(PLAN)?.is_none() {
+            self.save()?;
         }
-        // Its paths and addresses are those of its successor.
-        let comment = format!("{SET_ASIDE} Its configuration is in {FORMER_CONFIG}.");
-        let config =
-            unstartable_config(&comment, &self.lxcpath.path().join(new_name).join("rootfs"));
-        home.replace("config", config.as_bytes(), 0o600, None)?;
-        Ok(true)
+        self.swap(observer)?;
+        let notes = self.plan.swaps.keep_former()?;
+        btrfs_ops::sync(&self.dir)?;
+        Ok(notes)
     }
 
-    /// Deletes the directory and the container in it.
-    pub(crate) fn remove(self) -> Result<()> {
+    fn swap(&self, observer: &mut dyn Observer) -> Result<()> {
+        self.plan.swaps.make(observer)?;
+        if self.plan.changes_id_map {
+            let usage = Usage::read(&self.lxcpath.path().join(self.name.as_str()))?;
+            exposure::restrict(&Dir::open(usage.home())?, &usage)?;
+        }
+        Ok(())
+    }
+
+    fn flush(&self) -> Result<()> {
+        nix::unistd::syncfs(&self.dir).at(self.dir.path())
+    }
+
+    /// Whether a later process may still commit the plan.
+    fn is_waiting(&self) -> bool {
+        let written = self
+            .dir
+            .inode(PLAN)
+            .ok()
+            .and_then(|it| it.metadata().modified().ok());
+        written.is_some_and(|time| time.elapsed().is_ok_and(|age| age < PLAN_LIFETIME))
+            && self.plan.swaps.are_current()
+    }
+
+    /// Deletes the directory and the container in it. An interrupted commit is completed first.
+    pub(crate) fn remove(mut self) -> Result<()> {
         self.empty()?;
         self.lxcpath.remove(dir_name(&self.name))?;
         Ok(())
@@ -130,6 +184,7 @@ impl StagingDir {
         );
         let is_same = there.is_some_and(|there| there.metadata().ino() == ours.ino());
         Ok(is_same.then_some(Self {
+            plan: Plan::read(lxcpath.path(), name.as_str())?.unwrap_or_default(),
             _lock: lock,
             lxcpath: lxcpath.dir("")?,
             dir,
@@ -138,7 +193,13 @@ impl StagingDir {
     }
 
     /// Deletes the contents of the directory, including a running container that a killed run has left.
-    fn empty(&self) -> Result<()> {
+    fn empty(&mut self) -> Result<()> {
+        if self.plan.swaps.are_interrupted()? {
+            self.swap(&mut ())?;
+        }
+        self.plan.swaps.keep_former()?;
+        self.plan.swaps.delete_spares()?;
+        self.plan = Plan::default();
         // Only a container with a monitor can be running. The configuration of another one may be the reason for the
         // failure, so it is not loaded.
         let path = LxcPath::new(self.dir.path())?;
@@ -160,6 +221,56 @@ impl StagingDir {
     }
 }
 
+fn busy(dir: &Path, name: &ContainerName) -> Error {
+    let (name, dir) = (shown(name.as_str()), shown(dir));
+    error!(
+        Busy,
+        "container {name} is being restored by another process (in {dir})"
+    )
+}
+
+/// Completes a restore or rollback that was interrupted between its renames, and returns whether there was one. Call it
+/// before you start a container, which could otherwise have the files of two different times.
+///
+/// # Errors
+///
+/// `Busy` if that restore still runs; `Io` if a rename fails.
+pub fn complete_restore(lxcpath: &Path, container: &str) -> Result<bool> {
+    let Some(plan) = Plan::read(lxcpath, container)? else {
+        return Ok(false);
+    };
+    let is_interrupted = plan.swaps.are_interrupted()?;
+    if is_interrupted || plan.changes_id_map && !plan.swaps.are_current() {
+        let name = ContainerName::new(container)?;
+        let staging = StagingDir::lock(&Dir::open(lxcpath)?, &name)?;
+        let dir = lxcpath.join(dir_name(&name));
+        staging.ok_or_else(|| busy(&dir, &name))?.commit(&mut ())?;
+    }
+    Ok(is_interrupted)
+}
+
+/// Deletes what a restore or rollback of a container has prepared or replaced, unless it still runs.
+///
+/// # Errors
+///
+/// `Io` or `Btrfs` if something remains.
+pub fn discard_restore(lxcpath: &Path, container: &str) -> Result<()> {
+    let staging = StagingDir::lock(&Dir::open(lxcpath)?, &ContainerName::new(container)?)?;
+    staging.map_or(Ok(()), StagingDir::remove)
+}
+
+/// Keeps a replaced container from starting, because its paths and addresses are those of its successor. `home` will be
+/// renamed to `path`.
+pub(crate) fn make_unstartable(home: &Dir, path: &Path) -> Result<()> {
+    if home.find("config")?.is_some() && !is_set_aside(home.path()) {
+        home.remove(FORMER_CONFIG)?;
+        home.rename("config", FORMER_CONFIG)?;
+    }
+    let comment = format!("{SET_ASIDE} Its configuration is in {FORMER_CONFIG}.");
+    let config = unstartable_config(&comment, &path.join("rootfs"));
+    Ok(home.replace("config", config.as_bytes(), 0o600, None)?)
+}
+
 /// A configuration with which a directory stays a container that can be removed, but cannot start.
 pub(crate) fn unstartable_config(comment: &str, rootfs: &Path) -> String {
     let rootfs = rootfs.display();
@@ -168,7 +279,7 @@ pub(crate) fn unstartable_config(comment: &str, rootfs: &Path) -> String {
 
 /// Whether a restore or a move has replaced the container in this directory.
 pub(crate) fn is_set_aside(home: &Path) -> bool {
-    let config = bounded_read::read(home.join("config"), bounded_read::Limit::CONFIG);
+    let config = bounded_read::read(home.join("config"), Limit::CONFIG);
     config.is_ok_and(|text| {
         [SET_ASIDE, RETIRED]
             .iter()
@@ -194,12 +305,6 @@ fn is_beginning(lxcpath: &Dir, name: &ContainerName) -> bool {
 pub(crate) fn remove_abandoned(lxcpath: &Path, observer: &mut dyn Observer) -> Result<Vec<Error>> {
     let (lxcpath, mut failures) = (Dir::open(lxcpath)?, Vec::new());
     for entry in lxcpath.names()? {
-        if let Some(name) = entry
-            .to_str()
-            .and_then(|it| it.strip_prefix(fetched::PREFIX))
-        {
-            failures.extend(fetched::discard_if_abandoned(lxcpath.path(), name).err());
-        }
         let name = entry.to_str().and_then(|name| name.strip_prefix(PREFIX));
         let Some(Ok(name)) = name.map(ContainerName::new) else {
             continue;
@@ -208,8 +313,11 @@ pub(crate) fn remove_abandoned(lxcpath: &Path, observer: &mut dyn Observer) -> R
             continue;
         }
         let dir = lxcpath.path().join(&entry);
-        let removed = StagingDir::lock(&lxcpath, &name)
-            .and_then(|left| left.map(StagingDir::remove).transpose());
+        let removed = StagingDir::lock(&lxcpath, &name).and_then(|left| {
+            left.filter(|it| !it.is_waiting())
+                .map(StagingDir::remove)
+                .transpose()
+        });
         match removed.context(format_args!(
             "cannot remove {}, left by an interrupted restore",
             shown(&dir)

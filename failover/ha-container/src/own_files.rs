@@ -26,6 +26,8 @@ const LARGEST_FILE: u64 = 1 << 20;
 const LARGEST_SUM: u64 = 8 << 20;
 /// What liblxc keeps in a container's directory, besides its log.
 const OF_LIBLXC: [&str; 3] = ["apparmor", "config", "rootfs.dev"];
+/// The end of the name of a copy that waits beside the file which it will replace.
+pub const WAITING: &str = ".restoring";
 const UNNAMED: &str = "saved, but not named by the configuration";
 
 /// A saved file.
@@ -175,7 +177,8 @@ fn unnamed_entries(usage: &Usage) -> Result<Vec<PathBuf>> {
     Dir::open(usage.home())?.walk(|entry| -> confined_fs::Result<Flow> {
         let path = usage.home().join(entry.path);
         // Hidden entries are those of liblxc and of our own steps.
-        let is_hidden = entry.path.as_os_str().as_encoded_bytes().starts_with(b".");
+        let name = entry.path.as_os_str().as_encoded_bytes();
+        let is_hidden = name.starts_with(b".") || name.ends_with(WAITING.as_bytes());
         if entry.step == Step::Leave || is_hidden || named.contains(&path) {
             return Ok(Flow::Skip);
         }
@@ -258,10 +261,8 @@ pub fn install(
 pub struct Rollback {
     /// What the container uses afterwards.
     pub usage: Usage,
-    /// Each file to write, and what is there now.
-    changes: Vec<(OwnFile, Option<OwnFile>)>,
-    /// The files that were added to an included directory since.
-    added: Vec<OwnFile>,
+    /// The paths in its directory that change, each with its new file, or with none if it is deleted.
+    pub changes: Vec<(PathBuf, Option<OwnFile>)>,
     /// The files that differ from the snapshot, but must stay as they are.
     pub left_out: Vec<Loss>,
 }
@@ -269,8 +270,8 @@ pub struct Rollback {
 impl Rollback {
     /// Compares the `files` of a snapshot with this `config` to the container as it is `now`.
     ///
-    /// A file is overwritten only if a snapshot taken now holds it, and no other container names it. Mounted files are
-    /// data, and are only restored if they are missing. A file that was added to an included directory is deleted on the
+    /// A file is overwritten only if a snapshot taken now holds it, and no other container names it. Files in mounted
+    /// directories are left out. A file that was added to an included directory is deleted on the
     /// same conditions, if the snapshot `has_directories`; those of release 0.2.1 do not.
     ///
     /// # Errors
@@ -298,104 +299,64 @@ impl Rollback {
             .flat_map(Usage::paths)
             .filter(|used| used.is_mount());
         let mounted: Vec<_> = mounted.map(|used| links.resolve(&used.path)).collect();
-        let (named, current) = (
+        let (named, saved) = (
             named(&then, now.home()),
-            save(now, neighbours, Reach::Home)?.files,
+            save(now, neighbours, Reach::Home)?,
         );
+        let is_saved = |path: &Path| saved.files.iter().any(|file| file.path == path);
         let mut plan = Self {
             usage: then,
             changes: Vec::new(),
-            added: Vec::new(),
             left_out: Vec::new(),
         };
         for file in files {
             let path = now.home().join(&file.path);
             let (real, found) = (links.resolve(&path), links.read(&path, LARGEST_FILE)?);
             let is_missing = matches!(found, Found::Nothing);
-            let is_data =
-                |source: &PathBuf| real.starts_with(source) && !(is_missing && real == *source);
+            let is_data = |source: &PathBuf| real.starts_with(source) && real != *source;
             let is_same = matches!(&found, Found::File(inode, content)
                 if *content == file.content && inode.metadata().mode() & 0o777 == file.mode & 0o777);
-            if is_same || mounted.iter().any(is_data) {
+            // A container that still runs may yet change a file that it mounts.
+            if is_same && !mounted.contains(&real) || mounted.iter().any(is_data) {
                 continue;
             }
-            let old = current.iter().find(|old| old.path == file.path);
+            let is_saved = is_saved(&file.path) || saved.data.iter().any(|(_, it)| *it == real);
             let sharing = neighbours.sharing(&real);
             let why = match (real.strip_prefix(now.home()), sharing.first()) {
                 _ if !named.contains(&file.path) => UNNAMED.to_owned(),
                 (Err(_), _) => "a link to a file outside the container's directory".to_owned(),
                 (_, Some(user)) if !is_missing => format!("unchanged, because {user}"),
-                _ if old.is_none() && !is_missing => {
+                _ if !is_saved && !is_missing => {
                     "unchanged, because its present content is in no snapshot".to_owned()
                 }
                 (Ok(target), _) => {
-                    let at_target = |file: &OwnFile| OwnFile {
-                        path: target.to_owned(),
-                        ..file.clone()
-                    };
-                    plan.changes.push((at_target(file), old.map(at_target)));
+                    plan.changes.push((target.to_owned(), Some(file.clone())));
                     continue;
                 }
             };
-            plan.left_out.push(Loss::new(path, why));
+            plan.left_out
+                .extend((!is_same).then(|| Loss::new(path, why)));
         }
+        let mut added = BTreeSet::new();
         for path in listed_includes(&plan.usage) {
-            let (at, old) = (
-                now.home().join(&path),
-                current.iter().find(|old| old.path == path),
-            );
+            let at = now.home().join(&path);
             let is_own =
                 has_directories && links.resolve(&at) == at && neighbours.sharing(&at).is_empty();
-            match old {
-                _ if files.iter().any(|file| file.path == path) => {}
-                Some(old) if is_own => plan.added.push(old.clone()),
-                _ => plan.left_out.push(Loss::new(
+            if files.iter().any(|file| file.path == path) {
+                continue;
+            }
+            match is_own && is_saved(&path) {
+                true => _ = added.insert(path),
+                false => plan.left_out.push(Loss::new(
                     at,
                     "still included, although the snapshot does not have it",
                 )),
             }
         }
-        plan.usage = without(&plan.added.iter().map(|file| file.path.clone()).collect());
+        plan.usage = without(&added);
+        plan.changes
+            .extend(added.into_iter().map(|path| (path, None)));
         Ok(plan)
-    }
-
-    /// Writes the files of the snapshot into the container's directory.
-    ///
-    /// # Errors
-    ///
-    /// If one cannot be written; [`revert`](Self::revert) then takes the others back.
-    pub fn apply(&self, home: &Dir) -> Result<()> {
-        for file in &self.added {
-            home.remove(&file.path)?;
-        }
-        (self.changes.iter()).try_for_each(|(new, _)| write(home, &new.path, new))
-    }
-
-    /// Takes back what [`apply`](Self::apply) has done.
-    ///
-    /// # Errors
-    ///
-    /// If a file cannot be written.
-    pub fn revert(&self, home: &Dir) -> Result<()> {
-        for (new, old) in &self.changes {
-            let present = home.find(&new.path)?;
-            match (
-                old,
-                present
-                    .map(|inode| inode.read(LARGEST_FILE))
-                    .transpose()?
-                    .flatten(),
-            ) {
-                (Some(old), content) if content.as_ref() != Some(&old.content) => {
-                    write(home, &new.path, old)?
-                }
-                (None, Some(_)) => _ = home.remove(&new.path)?,
-                _ => {}
-            }
-        }
-        self.added
-            .iter()
-            .try_for_each(|old| write(home, &old.path, old))
     }
 }
 

@@ -423,6 +423,13 @@ impl<'a> Planner<'a> {
                 Some(deadlines.mount),
             ),
             Action::AllowStart { name } => (Action::KeepStopped { name: name.clone() }, None),
+            Action::PrepareRollback { container, .. } => {
+                let container = container.clone();
+                (
+                    Action::CleanUpRollback { container },
+                    Some(snapshots::COPY_DEADLINE),
+                )
+            }
             Action::ActivateHook if resource.hooks.deactivate.is_some() => {
                 (Action::DeactivateHook, Some(resource.hooks.step_deadline()))
             }

@@ -153,7 +153,7 @@ table! {
         UNWELL = "unwell.json", None, "the nodes on which a container has failed",
             "until the failure expires", "no node counts as having failed";
         STOPS = "stopped", None, "a file for each container that is kept stopped",
-            "until the container is started", "only its existence counts";
+            "until the container is started", "an interrupted restore is not reported";
         CONSOLE = "console", None, "the containers' console logs",
             "until the container is removed", "`logs` fails";
         VERIFY = "verify.json", None, "the result and the checkpoint of a verify",
@@ -174,8 +174,10 @@ table! {
             "until it is placed", "only its existence counts";
         RESTORED_FROM = "NAME/.restored-from", None, "the other stores from whose backups the container comes",
             "until the container is removed", "their backups count as those of another store";
-        FETCHED = ".backup-fetched.NAME", None, "a downloaded backup, or the snapshot for a clone",
-            "until the restore ends, or for an hour after an interruption", "the backup is downloaded again";
+        IDENTITY = "NAME/.identity", None, "tells the container from others that have had its name",
+            "until the container is removed", "a rollback to its earlier snapshots is refused";
+        RESTORE_PLAN = ".backup-unfinished.NAME/.plan.json", None, "the renames of a restore or rollback that is ready",
+            "until that ends, or for an hour if no rename was made", "the container's start fails with the file's name";
         MOVE = ".moving-out.NAME/move.json", None, "the destination and the progress of a move",
             "until the move ends", "`status` reports an interrupted move, and `move-container` fails with the file's name";
     }

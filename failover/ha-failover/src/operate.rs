@@ -17,6 +17,7 @@
 //! A thread that hangs in the kernel cannot be cancelled. A program that must exit on time
 //! regardless runs its operations in a supervised child process: see [`try_in_child`].
 
+mod addresses;
 mod attestation;
 mod automatic;
 mod boot;

@@ -21,7 +21,9 @@ mod report;
 mod requirements;
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use ha_container::MountEntry;
 
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
@@ -248,9 +250,12 @@ pub(crate) fn check_rollback(node: &Node, facts: &Facts, request: &Request) -> V
     };
     let resource = node.resource();
     let home = resource.lxcpath.join(container);
-    let findings = |usage: Option<ha_container::Usage>| {
-        let mounts = usage.as_ref().map_or(&[][..], |usage| usage.mounts());
-        let mut findings = mounts_outside_store(container, mounts, &resource.mount, resource);
+    let findings = |usage: Option<&ha_container::Usage>, restored: &[PathBuf]| {
+        let mounts = usage.map_or(&[][..], |usage| usage.mounts());
+        let is_restored =
+            |it: &&MountEntry| restored.iter().any(|data| it.source.starts_with(data));
+        let mounts = Vec::from_iter(mounts.iter().filter(|it| !is_restored(it)).cloned());
+        let mut findings = mounts_outside_store(container, &mounts, &resource.mount, resource);
         let needed = mounts
             .iter()
             .filter(|it| it.is_bind() && !it.has("optional"));
@@ -272,8 +277,9 @@ pub(crate) fn check_rollback(node: &Node, facts: &Facts, request: &Request) -> V
         }));
         findings
     };
-    let present = findings(ha_container::Usage::read(&home).ok());
-    let mut new = findings(node.usage_in_snapshot(container, name));
+    let present = findings(ha_container::Usage::read(&home).ok().as_ref(), &[]);
+    let (usage, restored) = node.usage_in_snapshot(container, name).unzip();
+    let mut new = findings(usage.as_ref(), &restored.unwrap_or_default());
     new.retain(|finding| !present.contains(finding));
     new
 }

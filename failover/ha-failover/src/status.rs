@@ -16,6 +16,7 @@
 //! # Ok::<(), ha_failover::Error>(())
 //! ```
 
+mod addresses;
 mod checklist;
 mod combine;
 mod details;

@@ -76,7 +76,7 @@ pub use host_snapshot::SnapshotCache;
 pub use mounts::checks as mount_checks;
 pub use operation::{Caller, Operation, PointHook};
 pub use records::Records;
-pub use snapshots::{THAW, relocated_snapshot_record, snapshot_directory, snapshot_names};
+pub use snapshots::{THAW, snapshot_directory, snapshot_names};
 pub use space::{SpaceReport, SpaceRow};
 pub use state_files::purge_secrets;
 

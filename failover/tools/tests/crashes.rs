@@ -495,10 +495,7 @@ fn on_one_node(name: &str, all: bool) {
         let listed = cluster.failover("node1", &["snapshots", "r0"]).ok("list");
         assert!(format!("{listed:?}").contains(&name), "{at}: {listed:#?}");
     }
-    for (n, at) in chosen("restore-snapshot", &["marked", "copied"])
-        .iter()
-        .enumerate()
-    {
+    for (n, at) in chosen("restore-snapshot", &["copied"]).iter().enumerate() {
         let into = format!("copy{n}");
         let command = ["restore-snapshot", "r0", "app", "s0", "--into", &into];
         done(

@@ -28,8 +28,10 @@ pub enum Request {
     Describe(Selection),
     /// The reply lists the file systems from which the container in this directory was restored or moved.
     FormerStores(PathBuf),
-    /// Downloads the backup of one container into an lxcpath, unless the store has it.
-    Fetch(Selection, PathBuf),
+    /// The reply has the snapshots of the backup settings of this name, as [`Scheduled`].
+    List(String),
+    /// Does the slow part of [`Restore`](Self::Restore), with the same reply.
+    Prepare(Selection, PathBuf),
     /// Restores one container under its own name. The reply is [`Restored`].
     Restore(Selection, PathBuf),
     /// Restores a path of one container into the one in an lxcpath. The reply is [`Restored`].
@@ -140,6 +142,31 @@ pub enum Place {
     Settings(String),
     /// A directory, on the host that this command reaches unless it is empty.
     Directory(PathBuf, Vec<String>),
+    /// No target, but the directory of a container's named snapshots, with the lxcpath of their store.
+    Named(PathBuf, PathBuf),
+}
+
+/// The snapshots of a store's backup settings.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Scheduled {
+    /// By container, oldest first.
+    pub snapshots: BTreeMap<String, Vec<ScheduledSnapshot>>,
+    /// Why the target could not be listed.
+    pub target_problem: Option<String>,
+}
+
+/// A snapshot of a backup job.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ScheduledSnapshot {
+    /// Its time in UTC.
+    pub name: String,
+    /// Whether the store has it, undamaged.
+    pub in_store: bool,
+    /// Whether the target has it, undamaged.
+    pub on_target: bool,
+    /// The container's data that it lacks.
+    pub omitted: Vec<String>,
 }
 
 /// One container's backup.

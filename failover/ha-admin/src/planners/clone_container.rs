@@ -26,7 +26,7 @@ pub struct CloneContainer {
     pub container: String,
     /// The name of the copy.
     pub name: String,
-    /// The name of a backup; by default the original is copied as it is now.
+    /// The name or time of a snapshot; by default the original is copied as it is now.
     pub snapshot: Option<String>,
     /// Replaces the original's static address of this family.
     pub address: Option<InterfaceAddress>,

@@ -37,7 +37,7 @@ pub struct Restore {
     pub containers: Vec<String>,
     /// As it was given to [`EnableBackups`](crate::EnableBackups); by default the target of the resource's backup settings.
     pub from: Option<BackupTarget>,
-    /// The name of the snapshot; by default each container's newest.
+    /// The name or time of the snapshot; by default each container's newest.
     pub snapshot: Option<String>,
     /// The store that has made the backups, if that is another one.
     pub of_store: Option<String>,
@@ -149,7 +149,8 @@ impl Restore {
         // With nothing to restore, the time or the name was probably mistyped.
         if !is_all || found.iter().all(|it| it.backup.problem.is_some()) {
             for problem in found.iter().filter_map(problem_of) {
-                let remedy = "`--snapshot TIME` selects another backup, or a snapshot that `backup list` shows in the store";
+                let remedy =
+                    "`--snapshot TIME` selects another of those that `failover snapshots` lists";
                 let error = failed(problem).remedy(remedy);
                 plan.finding(refusal(Code::SnapshotMissing, "the backups", &error));
             }
@@ -360,7 +361,7 @@ impl Restore {
         ))
     }
 
-    /// The backups of those that run are downloaded before all are stopped, because they may share data. After a failure, each starts again: as it was, or restored.
+    /// The copies are prepared before all that run are stopped, because they may share data. After a failure, each starts again: as it was, or restored.
     fn restore(&self, plan: &mut Plan<'_>, node: &str, facts: &Facts, due: &[&Restorable]) {
         let resource = &self.resource;
         let should_run = |name: &&String| {
@@ -380,17 +381,33 @@ impl Restore {
             }
         };
         start_on_failure(plan);
-        let is_early = |it: &&&Restorable| it.can_fetch && !running.is_empty();
+        // Where a container's mounted data goes depends on the containers that it needs.
+        let waits = |it: &Backup| {
+            let mut needed = due.iter().map(|other| &other.backup.container);
+            needed.any(|name| it.needs.contains(name) && !running.contains(&name))
+        };
+        let can_prepare = due.iter().all(|it| it.can_prepare);
+        let is_early = |it: &&&Restorable| can_prepare && !running.is_empty() && !waits(&it.backup);
         for Restorable { backup, .. } in due.iter().filter(is_early) {
             let (name, snapshot) = (&backup.container, &backup.snapshot);
-            let call = call::FetchBackup {
+            let call = call::PrepareRestore {
                 resource: resource.clone(),
                 selection: self.select(vec![name.clone()], Some(snapshot.clone())),
             };
-            let text = format!("download {snapshot} of container {name}, unless the store has it");
-            plan.call(node, "fetch-backup", text, call);
+            let text = format!("prepare a copy of {snapshot} of container {name}");
+            plan.call(node, "prepare-restore", text, call);
         }
         for name in &running {
+            if can_prepare {
+                let (resource, name) = (resource.clone(), (*name).clone());
+                let text = format!("record that container {name} is being restored");
+                plan.call(
+                    node,
+                    "await-restore",
+                    text,
+                    call::AwaitRestore { resource, name },
+                );
+            }
             let stop = Action::operate(resource, Request::stop_container(name));
             plan.act(
                 node,

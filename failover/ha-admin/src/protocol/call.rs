@@ -191,8 +191,10 @@ calls! {
     FindBackups { resource: String, selection: Selection } -> Vec<Restorable>;
     /// The UUIDs of the file systems from which a container was restored or moved.
     FormerStores { resource: String, name: String } -> Vec<String>;
-    /// Downloads the backup of the one selected container, which may still run.
-    FetchBackup { resource: String, selection: Selection } -> ();
+    /// Does the slow part of [`RestoreContainer`], while the container may still run.
+    PrepareRestore { resource: String, selection: Selection } -> Vec<String>;
+    /// Keeps a container stopped, and has the status say why.
+    AwaitRestore { resource: String, name: String } -> ();
     /// Restores the one selected container, and leaves it stopped until [`FinishContainer`].
     RestoreContainer { resource: String, selection: Selection } -> Vec<String>;
     /// The reply has the remarks, and what the result lacks.
@@ -270,7 +272,7 @@ impl Call {
             | Call::TestFenceDevices(_)
             | Call::Examine(_) => minutes(30),
             Call::BackUp(_)
-            | Call::FetchBackup(_)
+            | Call::PrepareRestore(_)
             | Call::RestorePath(_)
             | Call::CloneContainer(_)
             | Call::RestoreContainer(_)

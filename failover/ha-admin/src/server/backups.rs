@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use confined_fs::Dir;
 use ha_container::{MountEntry, Usage};
+use ha_failover::placement::is_plain_name;
 use ha_failover::preflight::mounts_outside_store;
 use ha_failover::{Resource, Result, exit};
+use ha_node::node::snapshot_directory;
 use ha_node::state::backups::Recorder;
 use node_ops::program::{self, Ended, Ran};
 use serde::de::DeserializeOwned;
@@ -18,8 +20,8 @@ use super::services;
 use crate::base::error::{Context, failed};
 use crate::base::ssh::quoted;
 use crate::base::system;
-use crate::model::backup_program::{Backup, Place, Request, Restored, Selection};
-use crate::model::named::BACKUP_JOBS;
+use crate::model::backup_program::{Backup, Place, Request, Restored, Scheduled, Selection};
+use crate::model::named::{BACKUP_JOBS, backup_settings};
 use crate::protocol::{BACKUP_TIMEOUT, Restorable, call};
 
 /// In the store's top directory.
@@ -45,9 +47,27 @@ fn reason(ran: &Ran) -> &str {
         .unwrap_or("it was ended")
 }
 
+/// Lists the snapshots of a store's backup settings, in the store and on the target. The store must be mounted here.
+///
+/// # Errors
+///
+/// If it has such settings, and the program `backup` fails.
+pub fn scheduled_snapshots(resource: &str) -> Result<Scheduled> {
+    if !backup_settings(resource).exists() {
+        return Ok(Scheduled::default());
+    }
+    let program = std::env::current_exe().context("cannot find this program")?;
+    let mut backup = Command::new(program.with_file_name("backup"));
+    run(&mut backup, &Request::List(resource.to_owned()))
+}
+
 fn ask<T: DeserializeOwned>(local: &Local, request: &Request) -> Result<T> {
+    run(&mut command(local), request)
+}
+
+fn run<T: DeserializeOwned>(backup: &mut Command, request: &Request) -> Result<T> {
     let input = serde_json::to_vec(request).context("cannot encode a request")?;
-    let (ran, output) = program::run_as_filter(command(local).arg("admin"), &input, BACKUP_TIMEOUT)
+    let (ran, output) = program::run_as_filter(backup.arg("admin"), &input, BACKUP_TIMEOUT)
         .context("cannot run backup")
         .map_err(|e| e.remedy("install the package ha-failover-backup"))?;
     if status(&ran) != Some(exit::DONE) {
@@ -150,7 +170,7 @@ pub(super) fn find(local: &Local, resource: &str, selection: Selection) -> Resul
         }
         Restorable {
             obstacles: outside_store,
-            can_fetch: true,
+            can_prepare: true,
             has_failed: failure_marker(mount, &backup.container).exists(),
             exists: home.symlink_metadata().is_ok(),
             is_unfinished: [UNFINISHED, RESTORED]
@@ -159,7 +179,7 @@ pub(super) fn find(local: &Local, resource: &str, selection: Selection) -> Resul
             backup,
         }
     };
-    let all: Vec<Backup> = ask(local, &Request::Describe(selection))?;
+    let all: Vec<Backup> = ask(local, &Request::Describe(nearest(resource, selection)))?;
     Ok(all.into_iter().map(restorable).collect())
 }
 
@@ -169,10 +189,31 @@ pub(super) fn former_stores(local: &Local, resource: &str, name: &str) -> Result
     ask(local, &Request::FormerStores(home))
 }
 
-pub(super) fn fetch(local: &Local, resource: &str, selection: Selection) -> Result<()> {
+/// Points a selection at the named snapshot of the store that it means, if there is one.
+fn nearest(resource: &Resource, mut selection: Selection) -> Selection {
+    if let ([container], Some(name)) = (&selection.containers[..], &selection.snapshot)
+        && matches!(&selection.place, Place::Settings(store) if *store == resource.name)
+    {
+        let dir = snapshot_directory(&resource.mount, container);
+        if is_plain_name(name) && dir.join(name).is_dir() {
+            selection.place = Place::Named(dir, resource.lxcpath.clone());
+        }
+    }
+    selection
+}
+
+/// Returns remarks.
+pub(super) fn prepare(local: &Local, resource: &str, selection: Selection) -> Result<Vec<String>> {
     let cluster = local.cluster()?;
-    let lxcpath = cluster.placement().resource(resource)?.lxcpath.clone();
-    ask(local, &Request::Fetch(selection, lxcpath))
+    let resource = cluster.placement().resource(resource)?;
+    let request = Request::Prepare(nearest(resource, selection), resource.lxcpath.clone());
+    ask(local, &request).map(|prepared: Restored| prepared.notes)
+}
+
+pub(super) fn await_restore(local: &Local, resource: &str, name: &str) -> Result<()> {
+    let node = local.cluster()?.node(resource)?;
+    let marked = node.operation().keep_stopped_for_restore(name);
+    marked.map(drop).context("cannot write to the store")
 }
 
 /// Exists after a failed restore of a container that the store lacks.
@@ -187,15 +228,16 @@ pub(super) fn restore(local: &Local, resource: &str, selection: Selection) -> Re
         return Err(failed("a restore needs one container"));
     };
     // No agent may start it before all nodes know it.
-    node.operation()
-        .keep_stopped(name)
-        .context("cannot write to the store")?;
+    if !node.kept_stopped(name) {
+        (node.operation().keep_stopped(name)).context("cannot write to the store")?;
+    }
     let lxcpath = &node.resource().lxcpath;
     let (marker, is_new) = (
         failure_marker(&node.resource().mount, name),
         !lxcpath.join(name).exists(),
     );
-    let restored: Restored = ask(local, &Request::Restore(selection.clone(), lxcpath.clone())).map_err(|error| {
+    let request = Request::Restore(nearest(node.resource(), selection.clone()), lxcpath.clone());
+    let restored: Restored = ask(local, &request).map_err(|error| {
         match is_new && node_ops::files::replace(&marker, b"").is_ok() {
             true => error.remedy(format!("`failover restore {resource}` now goes on with the other containers; `--snapshot TIME` selects an older backup")),
             false => error,
@@ -228,8 +270,12 @@ pub(super) fn restore_path(
     path: PathBuf,
 ) -> Result<Restored> {
     let cluster = local.cluster()?;
-    let lxcpath = cluster.placement().resource(resource)?.lxcpath.clone();
-    ask(local, &Request::RestorePath(selection, lxcpath, path))
+    let resource = cluster.placement().resource(resource)?;
+    let selection = nearest(resource, selection);
+    ask(
+        local,
+        &Request::RestorePath(selection, resource.lxcpath.clone(), path),
+    )
 }
 
 /// Returns remarks.
@@ -241,7 +287,8 @@ pub(super) fn clone(local: &Local, call: call::CloneContainer) -> Result<Vec<Str
         return Err(failed(format!("{} already exists", home.display())));
     }
     (node.operation().keep_stopped(&name)).context("cannot write to the store")?;
-    let mut restored: Restored = ask(local, &Request::Clone(call.selection, lxcpath, name))?;
+    let selection = nearest(node.resource(), call.selection);
+    let mut restored: Restored = ask(local, &Request::Clone(selection, lxcpath, name))?;
     if let Some(network) = &call.network {
         for former in container::readdress(&home, network)? {
             (restored.notes).retain(|note| !note.contains(&former.to_string()));

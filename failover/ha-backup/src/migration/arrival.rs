@@ -219,7 +219,7 @@ fn add_nested(pool: &Dir, tree: &Tree, top: &Dir) -> Result<()> {
 /// Sets the inode flags, read-only flags and quotas of the tree that is `name` in `parent`.
 fn seal_tree(parent: &Dir, name: &str, tree: &Tree, budget: &mut Budget<'_>) -> Result<Vec<Loss>> {
     let sealed = seal::Tree {
-        name,
+        name: name.as_ref(),
         flags: &tree.flags,
         quota: &Quota::default(),
         nested: &tree.nested,

@@ -24,6 +24,7 @@ use super::{Obstacle, Paths, Pool, Progress, Scope, Stage};
 use crate::catalogue::entries;
 use crate::error::{At, Result, ensure, error};
 use crate::lineage;
+use crate::named::record;
 use crate::removal::DEPARTED;
 use crate::staging::{RETIRED, unstartable_config};
 
@@ -39,9 +40,6 @@ struct Record {
     /// The state of the container's directory at its last transfer.
     fingerprint: Option<u64>,
 }
-
-/// Adapts the record of a named snapshot to the container's new directory.
-pub type Adapt<'a> = &'a dyn Fn(&[u8], &Relocation) -> io::Result<Vec<u8>>;
 
 /// A container in the store that it leaves. Each step can be repeated, and returns the errors of the store.
 #[derive(Debug)]
@@ -151,7 +149,6 @@ impl Departure {
         &self,
         (scope, to): (Scope, &Path),
         received: BTreeSet<String>,
-        adapt: Adapt<'_>,
         output: &mut dyn Write,
     ) -> Result<()> {
         let pool = self.pool()?;
@@ -159,7 +156,7 @@ impl Departure {
         let index = match scope {
             Scope::Advance => {
                 self.require_stage(&[Stage::AtSource])?;
-                self.history(&mut export, to, adapt)?;
+                self.history(&mut export, to)?;
                 // The container is last, so that its snapshot is recent when it stops.
                 export.tree(&self.home()?)?;
                 Message::Advance
@@ -178,7 +175,7 @@ impl Departure {
             }
             Scope::History => {
                 self.require_stage(&[Stage::Retired])?;
-                Message::History(self.history(&mut export, to, adapt)?)
+                Message::History(self.history(&mut export, to)?)
             }
         };
         export.finish(&index)
@@ -374,7 +371,7 @@ impl Departure {
         })
     }
 
-    fn history(&self, export: &mut Export<'_>, to: &Path, adapt: Adapt<'_>) -> Result<History> {
+    fn history(&self, export: &mut Export<'_>, to: &Path) -> Result<History> {
         let mut history = History::default();
         for dir in self.backups() {
             history.backups.extend(export.backups(&dir)?);
@@ -399,7 +396,7 @@ impl Departure {
             let record = match all.find(format!("{name}.json"))? {
                 Some(file) => {
                     let text = file.read(Limit::STATE.bytes())?.unwrap_or_default();
-                    Some(Bytes(adapt(&text, &moved).at(file.path())?))
+                    Some(Bytes(record::relocated(&text, file.path(), &moved)?))
                 }
                 None => None,
             };

@@ -12,12 +12,14 @@ use crate::error::Result;
 use crate::manifest::Manifest;
 use crate::note::RestoreNote;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// The container moves to the lxcpath.
     Keep,
     /// The same, in the place of the container of its name.
     Replace,
+    /// Its parts move into the directory of the container of its name, whose other files stay.
+    RollBack,
     /// The container runs in its staging directory, and reaches nothing outside it.
     Test,
     /// The container stays in its staging directory as it was saved, and files are copied from it.
@@ -41,7 +43,9 @@ impl ConfigRestore<'_> {
         // The directory where it will be started.
         let place = match self.purpose {
             Purpose::Test | Purpose::Read => self.home.path().to_owned(),
-            Purpose::Keep | Purpose::Replace => self.lxcpath.container_dir(self.name),
+            Purpose::Keep | Purpose::Replace | Purpose::RollBack => {
+                self.lxcpath.container_dir(self.name)
+            }
         };
         let mut config = ConfigFile::parse(&self.manifest.relocation(&place).apply(config));
         identity::set_rootfs(&mut config, &place);

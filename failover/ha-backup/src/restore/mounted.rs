@@ -1,4 +1,4 @@
-//! Puts the restored data of a container's mounts in its place. Nothing is overwritten.
+//! Puts the restored data of a container's mounts in its place. What is there is kept, or has a snapshot.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -12,8 +12,9 @@ use ha_container::users::{Neighbours, Owner};
 use ha_container::{Budget, Bytes};
 use node_ops::paths::resolve;
 
+use super::rollback::Present;
 use super::seal::{Tree, seal};
-use super::swaps::Swaps;
+use super::swaps::{Former, Swaps};
 use crate::error::{At, Result, error};
 use crate::manifest::{Manifest, MountSource, Mounted, elsewhere};
 use crate::mounted::file_system_of;
@@ -31,6 +32,8 @@ pub(super) struct MountedRestore<'a> {
     pub(super) original_place: Option<&'a Path>,
     /// Whether data that is in the way may be moved aside.
     pub(super) replaces: bool,
+    /// The container that is rolled back.
+    pub(super) present: Option<&'a Present>,
     /// The copies that wait beside their original paths.
     pub(super) swaps: &'a mut Swaps,
 }
@@ -58,7 +61,7 @@ impl MountedRestore<'_> {
         for mounted in &manifest.mounted {
             let name = &tree_name(mounted);
             let tree = Tree {
-                name,
+                name: name.as_ref(),
                 flags: &mounted.flags,
                 quota: &mounted.quota,
                 nested: &mounted.nested,
@@ -81,9 +84,26 @@ impl MountedRestore<'_> {
                     ));
                     continue;
                 };
-                let (destination, real) = (self.destination(source)?, source.real.path());
-                if !matches!(destination, Destination::Home) && resolve(path) != real {
-                    manifest.resolved.push((path.to_owned(), real.to_owned()));
+                let (mut destination, mut source) = (self.destination(source)?, source.clone());
+                let real = source.real.path();
+                match (&destination, self.present) {
+                    // A rollback keeps the container's directory, so the data has its place in there.
+                    (Destination::Home, Some(present)) => {
+                        let real = Bytes::of(&present.home().join(elsewhere(path)));
+                        source = MountSource {
+                            real,
+                            within: Bytes::default(),
+                            owner: None,
+                            ..source
+                        };
+                        destination = self.destination_at(&source)?;
+                        moved_home.push(path.to_owned());
+                    }
+                    (Destination::Home, None) => {}
+                    _ if resolve(path) != real => {
+                        manifest.resolved.push((path.to_owned(), real.to_owned()));
+                    }
+                    _ => {}
                 }
                 match destination {
                     Destination::Home => {
@@ -91,9 +111,15 @@ impl MountedRestore<'_> {
                         moved_home.extend(path.is_absolute().then(|| path.to_owned()));
                     }
                     Destination::Original => {
-                        let dir = parent_for(&self.home.dir(name)?, source, &mut lost)?;
-                        let copy_to = |dir: &Dir, name: &Path| copy(&data, dir, name);
-                        lost.extend(self.swaps.prepare(dir, source.real.path(), copy_to)?);
+                        let (real, saved) = (source.real.path(), self.home.dir(name)?);
+                        let dir = parent_for(&saved, &source, &mut lost)?;
+                        let former = match self.present.is_some_and(|it| it.has_saved(real)) {
+                            true => Former::Deleted,
+                            false => Former::Kept,
+                        };
+                        let place = (&dir, real.file_name().unwrap_or_default());
+                        let copy = |spare: &Path| copy(&data, &dir, spare);
+                        lost.extend(self.swaps.prepare(place, former, copy)?);
                         put_back.push(path.to_owned());
                     }
                     Destination::Blocked(user) => lost.push(Loss::new(
@@ -121,8 +147,7 @@ impl MountedRestore<'_> {
 
     fn destination(&self, source: &MountSource) -> Result<Destination> {
         let (path, real) = (source.path.path(), source.real.path());
-        let Some((place, lxcpath)) = self.original_place.and_then(|it| Some((it, it.parent()?)))
-        else {
+        let Some(lxcpath) = self.original_place.and_then(Path::parent) else {
             return Ok(Destination::Home);
         };
         // Creating the owner's directory would prevent its restore.
@@ -138,15 +163,29 @@ impl MountedRestore<'_> {
         {
             return Ok(Destination::Home);
         }
+        self.destination_at(source)
+    }
+
+    /// Whether the data can be put at the path `source.real`.
+    fn destination_at(&self, source: &MountSource) -> Result<Destination> {
+        let (real, place) = (
+            source.real.path(),
+            self.original_place.unwrap_or(Path::new("")),
+        );
         if Inode::without_links(real).is_err() {
             return Ok(Destination::Original);
+        }
+        if source.read_only && self.present.is_some() {
+            return Ok(Destination::Shared(
+                "the container only reads it".to_owned(),
+            ));
         }
         if let Some(owner) = &source.owner {
             return Ok(Destination::Shared(format!(
                 "it belongs to container {owner}"
             )));
         }
-        let neighbours = Neighbours::read(place, [lxcpath]);
+        let neighbours = Neighbours::read(place, place.parent());
         if let Some((name, ..)) =
             (neighbours.paths()).find(|(_, used, path)| used.is_mount() && real.starts_with(path))
         {

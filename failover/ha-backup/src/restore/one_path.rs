@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use confined_fs::{Dir, Inode, Loss};
+use confined_fs::{Inode, Loss};
 use ha_container::own_files::resolve_trusted;
 use ha_container::users::{Neighbours, Owner};
 use ha_container::{MountEntry, Usage};
@@ -11,19 +11,24 @@ use node_ops::paths::resolve;
 use node_ops::shown;
 
 use super::mounted::copy;
-use super::swaps::Swaps;
-use super::{Purpose, RestoreReport, RestoreSource, prepare_lxcpath, replaced_suffix, with_suffix};
+use super::swaps::Former;
+use super::{Purpose, RestorePoint, RestoreReport, prepare_lxcpath, temporary_name};
 use crate::error::{Context, Result, ensure, error};
 use crate::event::Observer;
 use crate::mounted::file_system_of;
-use crate::repository::Repository;
 
-impl Repository {
-    /// `path` is as the container sees it. What is in the way gets the suffix `-replaced-TIME`.
-    pub(crate) fn restore_path(
+impl RestorePoint {
+    /// Brings one file or directory back into the container, which may run. `path` is absolute, as the container sees it,
+    /// and may be in its mounted data. What is in the way is kept as `NAME-replaced-TIME`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`restore`](Self::restore); `NoSnapshot` if the backup lacks the path; `Busy` if it is or contains a mount
+    /// point of a running container, or is another container's data.
+    pub fn restore_path(
         &self,
-        source: RestoreSource<'_>,
-        (lxcpath, path): (&Path, &Path),
+        lxcpath: &Path,
+        path: &Path,
         observer: &mut dyn Observer,
     ) -> Result<RestoreReport> {
         let is_plain = |part| matches!(part, Component::Normal(_));
@@ -34,7 +39,7 @@ impl Repository {
             error!(InvalidInput, "{path}: give the absolute path of a file or directory in the container, without `..`")
         })?;
         let lxcpath = prepare_lxcpath(lxcpath, observer)?;
-        let container = ContainerName::new(source.container)?;
+        let container = ContainerName::new(&*self.container)?;
         let present = Usage::read(&lxcpath.container_dir(&container))?;
         let place = host_path(&present, inside)?;
         let is_affected = |mount: &MountEntry| {
@@ -61,20 +66,15 @@ impl Repository {
             shown(path)
         );
 
-        let name = with_suffix(
-            source.container,
-            &format!("-restore-{}", std::process::id()),
-        );
-        let name = ContainerName::new(name)?;
-        let (staging, _, mut report) =
-            self.stage(source, &lxcpath, &name, Purpose::Read, observer)?;
+        let name = temporary_name(&self.container, "restore")?;
+        let (mut staging, mut report) = self.stage(&lxcpath, &name, Purpose::Read, observer)?;
         let saved = Usage::read(&staging.lxcpath().join(name.as_str())).map_err(Into::into);
         let restored = saved.and_then(|saved| {
             let data = find(&saved, &present, inside)
                 .context(format_args!("snapshot {}", report.snapshot))?;
-            let mut swaps = Swaps::default();
-            let mut lost =
-                swaps.prepare(dir, &place, |dir: &Dir, name: &Path| copy(&data, dir, name))?;
+            let place = (&dir, place.file_name().unwrap_or_default());
+            let copy = |spare: &Path| copy(&data, &dir, spare);
+            let mut lost = staging.plan.swaps.prepare(place, Former::Kept, copy)?;
             let points = saved
                 .mounts()
                 .iter()
@@ -83,13 +83,12 @@ impl Repository {
             let below = points.filter(|it| it.starts_with(inside) && it != inside);
             let why = "a mount point; its data needs a `--path` of its own";
             lost.extend(below.map(|it| Loss::new(Path::new("/").join(it), why)));
-            let flush = || Ok(btrfs_ops::sync(&Dir::open(lxcpath.as_path())?)?);
-            report.notes = swaps.commit(Some(&replaced_suffix()), flush)?;
+            report.notes = staging.commit(observer)?;
             report.omitted = ha_container::described(&lost);
             Ok(())
         });
         restored.and(staging.remove())?;
-        report.container = source.container.to_owned();
+        report.container.clone_from(&self.container);
         Ok(report)
     }
 }

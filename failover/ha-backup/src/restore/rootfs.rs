@@ -2,7 +2,6 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, Read};
-use std::path::Path;
 
 use btrfs_ops::{
     Access, ReceiveOptions, SendOptions, SubvolId, Subvolume, filesystem_info, receive,
@@ -11,8 +10,9 @@ use confined_fs::Dir;
 use ha_container::Budget;
 use ha_container::subvolumes::{Quota, remove_tree};
 
+use super::RestorePoint;
 use super::mounted::tree_name;
-use crate::catalogue::{Entry, State, components};
+use crate::catalogue::{State, components};
 use crate::chain::Chains;
 use crate::error::{Result, error};
 use crate::event::{Event, Observer, observe_send};
@@ -28,12 +28,7 @@ const RECEIVED: &str = ".received";
 pub(super) struct RootfsRestore<'a> {
     /// The container's new directory.
     pub(super) home: &'a Dir,
-    /// The container's directory in the repository.
-    pub(super) dir: &'a Path,
-    pub(super) streams: Streams<'a>,
-    /// All snapshots in `dir`, among them the parents of `entry`.
-    pub(super) all: &'a [Entry],
-    pub(super) entry: &'a Entry,
+    pub(super) point: &'a RestorePoint,
 }
 
 impl RootfsRestore<'_> {
@@ -47,14 +42,14 @@ impl RootfsRestore<'_> {
     ) -> Result<()> {
         Subvolume::create(self.home, RECEIVED)?;
         let mut fetcher = self.fetcher(self.home.dir(RECEIVED)?, budget, observer)?;
-        let states: HashMap<_, _> = components(std::slice::from_ref(self.entry)).collect();
+        let states: HashMap<_, _> = components(std::slice::from_ref(&self.point.entry)).collect();
         let mut fetch = |name: &str| {
             let state = states
                 .get(name)
                 .ok_or_else(|| error!(Damaged, "{name} is missing"))?;
             fetcher.fetch(name, state)
         };
-        let part = |number| part_name(&self.entry.name, number);
+        let part = |number| part_name(&self.point.entry.name, number);
         let mut create = |top: &str, name: &str, quota: &Quota, nested: &[Nested]| -> Result<_> {
             let top = fetch(top)?.snapshot(self.home, name, Access::ReadWrite)?;
             quota.lift(&top)?;
@@ -68,7 +63,7 @@ impl RootfsRestore<'_> {
             Ok(top)
         };
         let root = create(
-            &self.entry.name,
+            &self.point.entry.name,
             "rootfs",
             &manifest.quota,
             &manifest.nested,
@@ -84,24 +79,10 @@ impl RootfsRestore<'_> {
             }
         }
         if !fetcher.into.names.is_empty() {
-            fetcher.surveys.record_flags(self.entry, manifest)?;
+            fetcher.surveys.record_flags(&self.point.entry, manifest)?;
         }
         drop(fetcher);
         Ok(remove_tree(self.home, RECEIVED)?)
-    }
-
-    /// Only receives the snapshot's subvolumes into `home`, under their names.
-    pub(super) fn receive(
-        &self,
-        manifest: &mut Manifest,
-        budget: &mut Budget<'_>,
-        observer: &mut dyn Observer,
-    ) -> Result<()> {
-        let mut fetcher = self.fetcher(self.home.dir("")?, budget, observer)?;
-        for (name, state) in components(std::slice::from_ref(self.entry)) {
-            fetcher.fetch(&name, state)?;
-        }
-        fetcher.surveys.record_flags(self.entry, manifest).map(drop)
     }
 
     fn fetcher<'a, 'b>(
@@ -110,26 +91,26 @@ impl RootfsRestore<'_> {
         budget: &'a mut Budget<'b>,
         observer: &'a mut dyn Observer,
     ) -> Result<Fetcher<'a, 'b>> {
-        let chains = Chains::new(self.all);
+        let chains = Chains::new(&self.point.all);
         Ok(Fetcher {
-            restore: self,
+            point: self.point,
             into: Receiver {
                 dir,
                 budget,
                 names: HashSet::new(),
                 intermediate: HashMap::new(),
             },
-            uses: chains.uses(self.entry)?,
+            uses: chains.uses(&self.point.entry)?,
             chains,
             layers: Layers::default(),
-            surveys: Surveys::new(self.dir),
+            surveys: Surveys::new(&self.point.dir()),
             observer,
         })
     }
 }
 
 struct Fetcher<'a, 'b> {
-    restore: &'a RootfsRestore<'a>,
+    point: &'a RestorePoint,
     into: Receiver<'a, 'b>,
     chains: Chains<'a>,
     /// How often each stream file is still needed.
@@ -145,7 +126,9 @@ impl Fetcher<'_, '_> {
         let into = &mut self.into;
         match state {
             State::Subvolume(info) => {
-                let source = self.surveys.open(name)?;
+                // The path of a part may be longer than the kernel takes.
+                let source =
+                    Subvolume::open_by_id(&Dir::open(&self.point.repository.dir)?, info.id)?;
                 if filesystem_info(&source)?.fsid == filesystem_info(&into.dir)?.fsid {
                     return Ok(source);
                 }
@@ -168,8 +151,12 @@ impl Fetcher<'_, '_> {
                             parent: parent.to_owned(),
                         });
                     }
-                    let (streams, is_first) = (&self.restore.streams, into.names.is_empty());
-                    let is_part = step.split('.').next() == Some(&self.restore.entry.name);
+                    let is_first = into.names.is_empty();
+                    let streams = Streams {
+                        repository: &self.point.repository,
+                        container: &self.point.container,
+                    };
+                    let is_part = step.split('.').next() == Some(&self.point.entry.name);
                     streams.read(step, is_first, self.observer, |file| {
                         into.receive(file, step, parent, is_part)
                     })?;

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use btrfs_ops::filesystem_info;
 use confined_fs::{Attributes, Dir, Flags, Inode, Locks, Loss, copy_content};
@@ -13,7 +14,7 @@ use crate::manifest::{FileFlags, Manifest, Nested};
 
 /// A subvolume in the container's directory, and what it must get.
 pub(crate) struct Tree<'a> {
-    pub(crate) name: &'a str,
+    pub(crate) name: &'a Path,
     pub(crate) flags: &'a [FileFlags],
     pub(crate) quota: &'a Quota,
     pub(crate) nested: &'a [Nested],
@@ -51,7 +52,7 @@ pub(crate) fn seal(
     }
     locks.apply(&rootfs, &mut lost);
     for loss in &mut lost {
-        loss.path = std::path::Path::new("/").join(&loss.path);
+        loss.path = Path::new("/").join(&loss.path);
     }
 
     let top = Properties {

@@ -487,7 +487,7 @@ actions! {
         name: String,
         /// The new container's name.
         into: String,
-    } = "restore-snapshot" ["marked", "copied", "configured"]:
+    } = "restore-snapshot" ["copied"]:
         "create container {into} from snapshot {name} of {container}";
 
     /// Delete a snapshot.
@@ -524,14 +524,28 @@ actions! {
         /// Its name.
         name: String,
     } = "allow-start" ["store"]: "record that container {name} should run";
-    /// Replace a stopped container's root file system and configuration with a snapshot's.
+    /// Copy what [`Action::RollBack`] will put in place, while the container may still run.
+    #[non_exhaustive]
+    PrepareRollback {
+        /// The container.
+        container: String,
+        /// The snapshot's name.
+        name: String,
+    } = "prepare-rollback" ["copied"]: "prepare a copy of snapshot {name} of container {container}";
+    /// Delete what a rollback has replaced, or has prepared in vain.
+    #[non_exhaustive]
+    CleanUpRollback {
+        /// The container.
+        container: String,
+    } = "clean-up-rollback" ["deleted"]: "delete the working files of the rollback of container {container}";
+    /// Replace a stopped container's root file system, configuration and mounted data with a snapshot's.
     #[non_exhaustive]
     RollBack {
         /// The container.
         container: String,
         /// The snapshot's name.
         name: String,
-    } = "roll-back" ["copied", "exchanged", "configured"]: "roll container {container} back to snapshot {name}";
+    } = "roll-back" ["exchanged", "configured"]: "roll container {container} back to snapshot {name}";
     /// Delete a stopped container's directory.
     #[non_exhaustive]
     DeleteContainer {

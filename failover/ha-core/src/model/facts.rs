@@ -289,7 +289,10 @@ pub struct ContainerFacts {
     /// Whether an operator has stopped it until further notice.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub kept_stopped: bool,
-    /// The MAC and IP addresses that its configuration fixes, each with its link. Known only if a container is kept stopped.
+    /// Whether a restore has stopped it, and has not ended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_restore: bool,
+    /// The MAC and IP addresses that its configuration fixes, each with its link. The facts for a move of the store may lack them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<String>,
     /// Which of its interfaces are cut off from the host's links, and how.
@@ -308,6 +311,7 @@ impl ContainerFacts {
             bridges: Vec::new(),
             init_pid: None,
             kept_stopped: false,
+            awaits_restore: false,
             addresses: Vec::new(),
             interface_faults: Vec::new(),
         }

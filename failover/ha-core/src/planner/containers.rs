@@ -1,11 +1,11 @@
 //! Plans operations on one container. The other containers keep running, even those that depend on
 //! it.
 //!
-//! A rollback to a snapshot first stops the container and saves its present state as a new
-//! snapshot, so that the operator can return to it. A container is removed only if it is neither
+//! A rollback to a snapshot prepares its copy, stops the container, and saves its present state as
+//! a new snapshot, so that the operator can return to it. A container is removed only if it is neither
 //! running nor in the placement.
 
-use super::snapshots::SUBVOLUME_DEADLINE;
+use super::snapshots::{COPY_DEADLINE, SUBVOLUME_DEADLINE};
 use super::{Planner, QUICK_STEP_DEADLINE, REQUESTS_EXCUSING_UNRECORDED_PRIMARY};
 use crate::base::finding::Code;
 use crate::base::remedy::{Subcommand as Run, advice};
@@ -106,45 +106,12 @@ impl<'a> Planner<'a> {
                 remedy,
             );
         }
-        self.check_addresses_are_free(container);
         if self.is_kept_stopped(container) {
             self.add_rollback(0, &allow_start_action);
         }
         self.add_rollback(0, &Action::StartContainer { name });
         self.add_container_start(spec, true);
         self.steps.iter_mut().for_each(|step| step.in_gap = false);
-    }
-
-    /// Refuses to start a kept-stopped container, such as a restored copy, if another container
-    /// that is meant to run has one of its addresses.
-    fn check_addresses_are_free(&mut self, container: &str) {
-        let containers = &self.facts.containers;
-        let own_addresses = containers
-            .get(container)
-            .into_iter()
-            .flat_map(|it| &it.addresses);
-        let mut address_conflicts = own_addresses.filter_map(|address| {
-            let mut other_containers = containers
-                .iter()
-                .filter(|(name, it)| *name != container && !it.kept_stopped);
-            Some((
-                address,
-                other_containers
-                    .find(|(_, it)| it.addresses.contains(address))?
-                    .0,
-            ))
-        });
-        if let Some((address, other_container)) = address_conflicts
-            .next()
-            .filter(|_| self.is_kept_stopped(container))
-        {
-            self.add_error(
-                Code::ContainerAddress,
-                format!("container {container}"),
-                format!("container {other_container} has its address, {address}"),
-                format!("change the address in its configuration, or run `failover stop-container {} {other_container}` first", self.resource_name()),
-            );
-        }
     }
 
     pub(super) fn plan_rollback_to_snapshot(&mut self, container: &str, name: &str, keep_as: &str) {
@@ -161,6 +128,14 @@ impl<'a> Planner<'a> {
         let unused_name =
             candidate_names.find(|name| self.find_snapshot(container, name).is_none());
         let restarts_container = !self.is_kept_stopped(container);
+        self.add_step(
+            Action::PrepareRollback {
+                container: container.to_owned(),
+                name: name.to_owned(),
+            },
+            COPY_DEADLINE,
+        );
+        let first_step_of_outage = self.steps.len();
         if restarts_container && !self.container_is_running(container) {
             self.add_rollback(
                 0,
@@ -183,8 +158,15 @@ impl<'a> Planner<'a> {
         if restarts_container {
             self.add_container_start(spec, true);
         }
+        let outage = first_step_of_outage..self.steps.len();
+        self.add_step(
+            Action::CleanUpRollback {
+                container: container.to_owned(),
+            },
+            COPY_DEADLINE,
+        );
         for (index, step) in self.steps.iter_mut().enumerate() {
-            step.in_gap = restarts_container;
+            step.in_gap = restarts_container && outage.contains(&index);
             step.stays = index >= first_step_after_restore && !step.optional;
         }
     }

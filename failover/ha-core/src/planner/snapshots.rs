@@ -11,6 +11,8 @@ use crate::placement::is_plain_name;
 /// The deadline for steps that copy or delete a container's subvolumes, which may take long on a
 /// busy disk.
 pub(super) const SUBVOLUME_DEADLINE: Duration = Duration::from_secs(120);
+/// The deadline for steps that go through each file of a container's mounted data.
+pub(super) const COPY_DEADLINE: Duration = Duration::from_secs(900);
 
 impl<'a> Planner<'a> {
     /// Checks the mounted store, and returns whether it is mounted here. Adds an error if it is
@@ -84,7 +86,10 @@ impl<'a> Planner<'a> {
                         complete_snapshots.join(", ")
                     }
                 ),
-                format!("`failover snapshots {}` lists them", self.resource.name),
+                format!(
+                    "`failover snapshots {}` lists them; `failover restore` and `failover clone` take a scheduled one with --snapshot",
+                    self.resource.name
+                ),
             );
         }
     }
@@ -121,7 +126,7 @@ impl<'a> Planner<'a> {
                 container: container.to_owned(),
                 name: name.to_owned(),
             },
-            SUBVOLUME_DEADLINE,
+            COPY_DEADLINE,
         );
     }
 
@@ -152,8 +157,8 @@ impl<'a> Planner<'a> {
             Code::ContainerAddress,
             format!("container {into}"),
             format!(
-                "it gets a new host name, machine ID and MAC addresses, but shares IP addresses and external mounts with \
-                 {container}"
+                "it gets a new host name, machine ID and MAC addresses, but shares IP addresses and mounts from outside the \
+                 store with {container}"
             ),
             "change them before running both containers",
         );
@@ -163,7 +168,7 @@ impl<'a> Planner<'a> {
                 name: name.to_owned(),
                 into: into.to_owned(),
             },
-            SUBVOLUME_DEADLINE,
+            COPY_DEADLINE,
         );
     }
 

@@ -274,7 +274,9 @@ impl Model {
             } => {
                 return self.in_store(name, |data| _ = data.restored.remove(container));
             }
-            Action::RollBack { .. } => return self.in_store(name, |_| {}),
+            Action::PrepareRollback { .. }
+            | Action::RollBack { .. }
+            | Action::CleanUpRollback { .. } => return self.in_store(name, |_| {}),
             Action::StartContainer { name } | Action::AwaitReady { name }
                 if node.data.kept_stopped.contains(name) =>
             {

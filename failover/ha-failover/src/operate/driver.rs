@@ -1,8 +1,9 @@
 //! Locks a resource, gathers its facts, completes them with what only others know, and plans. Single operations, boot,
 //! shutdown, a node's takeover and their dry runs all plan here, so that none of them skips a check.
 
+use super::addresses::addresses_in_use;
 use super::attestation::ActivePeers;
-use super::peer_checks::{addresses_in_other_stores, damaged_sources, disks_too_small};
+use super::peer_checks::{damaged_sources, disks_too_small};
 use super::perform::{complete_request, fencing_timeout, query_power};
 use super::reporter::{OBSERVE_TIMEOUT, Reporter};
 use crate::control::backend::{Backend, LockGuard};
@@ -106,7 +107,10 @@ pub(super) fn plan(
 ) -> std::result::Result<Plan, Refusal> {
     let is_host = node.host().is_some();
     let ignores_edit = node.host().is_some_and(|node| node.ignores_edit());
-    let new_mounts = (node.host()).map(|node| preflight::check_rollback(node, facts, request));
+    let of_container = node.host().map(|node| {
+        let mounts = preflight::check_rollback(node, facts, request);
+        [mounts, addresses_in_use(cluster, node, facts, request)].concat()
+    });
     let resource = node.resource();
     let mut answers = active.answers(&resource.name);
     if *request == Request::Start {
@@ -117,11 +121,10 @@ pub(super) fn plan(
     let objections = &mut answers.objections;
     objections.extend(disks_too_small(cluster, resource, facts, request));
     objections.extend(damaged_sources(cluster, resource, request));
-    objections.extend(new_mounts.into_iter().flatten());
+    objections.extend(of_container.into_iter().flatten());
     let subject = (resource, &*facts);
     if is_host {
         objections.extend(unusable_keep_directory(facts, request));
-        objections.extend(addresses_in_other_stores(cluster, subject, request));
         objections.extend(preflight::check_release(cluster, subject, request));
     }
     objections.extend(preflight::check_handover(cluster, subject, request));

@@ -1,6 +1,6 @@
-//! Asks whether a peer's disk is smaller than the store, the source of a resync is damaged, or another store uses an address.
+//! Asks whether a peer's disk is smaller than the store, or the source of a resync is damaged.
 //!
-//! For the first two, DRBD would drop the connection and give the reason only in the peer's kernel log.
+//! DRBD would drop the connection and give the reason only in the peer's kernel log.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use serde::Deserialize;
 use crate::control::cluster::Cluster;
 use crate::control::peer::protocol::PeerRequest;
 use ha_core::error::Result;
-use ha_core::finding::{Code, Finding, Severity};
+use ha_core::finding::{Code, Finding};
 use ha_core::human;
 use ha_core::model::facts::{BackingDisk, Disk, Facts};
 use ha_core::model::records::damage::DamageReason;
@@ -24,7 +24,7 @@ struct PeerStatus {
     facts: Facts,
 }
 
-fn peer_facts(cluster: &Cluster, resource: &Resource) -> Vec<Facts> {
+pub(super) fn peer_facts(cluster: &Cluster, resource: &Resource) -> Vec<Facts> {
     let answers = cluster.query_peers([resource], |mut peer| {
         peer.statuses(Some(&resource.name), false, REPLY_TIMEOUT)
     });
@@ -42,40 +42,6 @@ pub(super) fn facts_of(cluster: &Cluster, resource: &Resource, node: &str) -> Op
             .ok()?
             .statuses(Some(&resource.name), false, REPLY_TIMEOUT);
     Some(PeerStatus::deserialize(statuses.ok()?.pop()?).ok()?.facts)
-}
-
-/// The containers of other stores that have an address of the one that is to be started again. One whose store is on
-/// another node counts as running.
-pub(super) fn addresses_in_other_stores(
-    cluster: &Cluster,
-    (resource, facts): (&Resource, &Facts),
-    request: &Request,
-) -> Vec<Finding> {
-    let Request::StartContainer { container, .. } = request else {
-        return Vec::new();
-    };
-    let Some(own) = facts.containers.get(container).filter(|it| it.kept_stopped) else {
-        return Vec::new();
-    };
-    let stores = cluster.placement().resources.iter();
-    let stores = stores.filter(|store| store.name != resource.name);
-    let others = stores.flat_map(|store| store.containers.iter().map(move |it| (&store.name, it)));
-    let conflicts = others.filter_map(|(store, other)| {
-        let mut addresses = other.addresses.iter().flat_map(|it| {
-            [it.ip.to_string(), it.mac.to_string()].map(|address| format!("{address} on {}", it.bridge))
-        });
-        let address = addresses.find(|it| own.addresses.contains(it))?;
-        let name = &other.name;
-        let is_stopped = cluster.node(store).is_ok_and(|node| node.kept_stopped(name));
-        (!is_stopped).then(|| Finding::new(
-            Severity::Error,
-            Code::ContainerAddress,
-            format!("container {container}"),
-            format!("container {name} of {store} has its address, {address}"),
-            format!("change the address in its configuration, or remove {name}; stopping {name} suffices if {store} is active here"),
-        ))
-    });
-    conflicts.collect()
 }
 
 /// The verdicts of damage that forbid a `resync`. If a peer does not answer, its helper still keeps the resync from starting.

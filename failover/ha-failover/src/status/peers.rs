@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::addresses::Addresses;
 use super::combine::{NodeReport, combine};
 use super::failovers::{self, Failover, Transition};
 use super::gather::{status, subjects};
@@ -208,7 +209,7 @@ impl Answers {
     ///
     /// [`ErrorKind::UnknownResource`](crate::ErrorKind::UnknownResource).
     pub fn beside(&self, cluster: &Cluster, here: &[Status]) -> Result<Vec<Overview>> {
-        let mut all = Vec::new();
+        let (mut all, mut addresses) = (Vec::new(), Addresses::default());
         for status in here {
             let resource = cluster.placement().resource(&status.resource.name)?;
             let mut status = Cow::Borrowed(status);
@@ -234,8 +235,11 @@ impl Answers {
                     None => NodeReport::unknown(name, "the placement has no `ssh` for it"),
                 });
             }
+            addresses.add(&resource.name, &reports);
             all.push(combine(resource, &reports));
         }
+        all.iter_mut()
+            .for_each(|overview| addresses.report_duplicates(overview));
         Ok(all)
     }
 }

@@ -77,6 +77,15 @@ pub(super) fn warnings(
             ),
         );
     }
+    for (container, _) in facts.containers.iter().filter(|(_, it)| it.awaits_restore) {
+        add(
+            Code::OperationOpen,
+            advice!(
+                "container {container} is kept stopped for a restore; if that no longer runs, repeat it, or run {}",
+                Run::StartContainer.of(name).with(container).on(node)
+            ),
+        );
+    }
     if let Some(command) = &facts.interrupted_change {
         // Their arguments are not recorded, and they change nothing in the placement but containers.
         let alternative = match command.as_str() {

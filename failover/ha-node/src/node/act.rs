@@ -34,7 +34,9 @@ impl Operation<'_> {
     ) -> Performed {
         let renames = match action {
             Action::StartContainer { .. } | Action::DeleteSnapshot { .. } => Some(false),
-            Action::RollBack { .. } | Action::DeleteContainer { .. } => Some(true),
+            Action::PrepareRollback { .. }
+            | Action::RollBack { .. }
+            | Action::DeleteContainer { .. } => Some(true),
             _ => None,
         };
         if let Some(renames) = renames.filter(|_| self.node.ensure_mounted().is_ok()) {
@@ -133,6 +135,10 @@ impl Operation<'_> {
             Action::RollBack {
                 container, name, ..
             } => self.roll_back(container, name),
+            Action::PrepareRollback {
+                container, name, ..
+            } => self.prepare_rollback(container, name),
+            Action::CleanUpRollback { container, .. } => self.clean_up_rollback(container),
             Action::DeleteContainer { name, .. } => self.delete_container(name),
             Action::StartContainer { name, .. }
             | Action::AwaitReady { name, .. }

@@ -55,13 +55,16 @@ impl Node {
                 }
                 Some(Ok(lxcpath)) => ContainerFacts {
                     kept_stopped: self.kept_stopped(&spec.name),
+                    awaits_restore: self.awaits_restore(&spec.name),
                     ..one(&self.resource.mount, lxcpath, spec)
                 },
             };
             all.insert(spec.name.clone(), facts);
         }
-        // Only the start of a stopped container needs them.
-        if all.values().any(|it| it.kept_stopped) {
+        // A failover checks no addresses.
+        if lxcpath.is_some()
+            && (!self.scope.moves_service || all.values().any(|it| it.kept_stopped))
+        {
             let (mut roots, mut lower) = (Vec::new(), BTreeMap::new());
             for (name, facts) in &mut all {
                 let Ok(usage) = Usage::read(&self.resource.lxcpath.join(name)) else {
@@ -262,6 +265,14 @@ impl Operation<'_> {
     }
 
     pub(super) fn start_container(&self, name: &str, deadline: Duration) -> Performed {
+        self.node.ensure_mounted()?;
+        let completed = self
+            .records
+            .tidy(|| ha_backup::complete_restore(&self.resource.lxcpath, name))?;
+        let completed = match completed.map_err(super::snapshots::in_store)? {
+            true => "; its interrupted restore or rollback was completed first",
+            false => "",
+        };
         let container = self.prepared_container(name)?;
         let epoch = match self.records.state.ledger() {
             Ok(ledger) => ledger.epoch,
@@ -305,7 +316,7 @@ impl Operation<'_> {
                 let announced = container.announce(&[]);
                 let problem = announced.err().map(|e| format!("; {}", chain(&e)));
                 let problem = problem.unwrap_or_default();
-                Ok(Done::now().note(format!("epoch {epoch}{ignored}{problem}")))
+                Ok(Done::now().note(format!("epoch {epoch}{completed}{ignored}{problem}")))
             }
             Ok(Outcome::Unknown(unknown)) => Err(Failure::new(
                 FailureKind::Unknown,
@@ -394,6 +405,7 @@ impl Operation<'_> {
 }
 
 /// The MAC and IP addresses that a configuration fixes, such as `10.1.0.20 on br0`.
+#[must_use]
 pub fn static_addresses(usage: &Usage) -> Vec<String> {
     let fixed = usage.networks().filter_map(|(number, part, value)| {
         let item = |part| usage.value(&format!("lxc.net.{number}.{part}"))?.to_str();

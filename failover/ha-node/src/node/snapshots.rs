@@ -1,39 +1,31 @@
-//! Snapshots of containers: read-only subvolumes in the store, each with everything that is needed
-//! to restore a container. They move with the store.
-
-mod record;
-mod restore;
-mod rollback;
-mod take;
+//! The named snapshots of containers, which are in the store and move with it. `ha_backup` takes and restores them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use btrfs_ops::{DeleteOptions, Scope, Subvolume};
-use confined_fs::Loss;
+use ha_backup::{Event, NamedSnapshot, RestorePoint, SnapshotOptions, Taken};
+use ha_container::Usage;
 use node_ops::shown;
 
-pub use self::record::relocated_snapshot_record;
-use self::record::{SnapshotRecord, VERSION};
-pub use self::take::THAW;
 use super::Node;
-use super::step::{Performed, failed};
+use super::confirmation::DETACHED;
+use super::step::{Performed, error, failed};
 use super::users::Data;
 use crate::node::Operation;
 use ha_core::done::{Done, Failure};
 use ha_core::error::{Error, ErrorKind, Result, chain};
-use ha_core::files::read_versioned;
 use ha_core::model::facts::SnapshotFacts;
 use ha_core::model::records::ledger::STORE_DIR;
 use ha_core::placement::Resource;
 
 const SNAPSHOTS: &str = "snapshots";
-/// Exists in a container's directory while it is being restored from a snapshot.
-const UNFINISHED: &str = ".restoring";
+/// The option with which the helper is started to thaw a container if this process is killed.
+pub const THAW: &str = "--thaw-if-killed";
 
 /// A failure to read or change the store.
-fn in_store(error: impl Into<ha_container::Error>) -> Failure {
+pub(super) fn in_store(error: impl Into<ha_backup::Error>) -> Failure {
     let error = error.into();
     let failure = failed(chain(&error));
     match error.raw_os_error() {
@@ -83,8 +75,9 @@ impl Node {
                 if !dir.join(&name).is_dir() {
                     continue;
                 }
-                let kept: Option<SnapshotRecord> =
-                    read_versioned(&meta(&dir, &name), VERSION.into())?;
+                let kept = self.named(&container, &name).taken().map_err(|e| {
+                    Error::new(ErrorKind::State, "cannot read a snapshot's record").caused_by(e)
+                })?;
                 snapshots.push(match kept {
                     Some(kept) => SnapshotFacts {
                         name,
@@ -108,56 +101,124 @@ impl Node {
     pub(super) fn defined(&self) -> Result<Vec<String>> {
         let lxcpath = &self.resource.lxcpath;
         let mut all = names(lxcpath)?;
-        // A container that is still being restored from a snapshot does not count yet.
-        all.retain(|name| {
-            let dir = lxcpath.join(name);
-            dir.join("config").is_file() && !dir.join(UNFINISHED).exists()
-        });
+        all.retain(|name| lxcpath.join(name).join("config").is_file());
         Ok(all)
     }
 
-    /// Opens a complete snapshot.
-    fn open_snapshot(&self, container: &str, name: &str) -> Performed<(SnapshotRecord, Subvolume)> {
-        let kept_in = self.snapshot_dir(container);
-        let kept: SnapshotRecord = read_versioned(&meta(&kept_in, name), VERSION.into())
-            .map_err(|e| failed(e.chain()))?
-            .ok_or_else(|| failed(format!("container {container}: no snapshot `{name}`")))?;
-        let source = Subvolume::open(kept_in.join(name)).map_err(in_store)?;
-        let there = btrfs_ops::list(&source, Scope::Below).map_err(in_store)?;
-        let there = there.subvolumes.len();
-        if there < kept.nested {
-            return Err(failed(format!(
-                "snapshot `{name}` of container {container}: only {there} of its {} nested \
-                 subvolumes exist: its deletion was interrupted",
-                kept.nested
-            ))
-            .remedy("restore another snapshot, and delete this one"));
-        }
-        Ok((kept, source))
+    /// What the container would use after a rollback, and the paths for which that brings data; `None` if the snapshot
+    /// cannot be opened.
+    pub fn usage_in_snapshot(&self, container: &str, name: &str) -> Option<(Usage, Vec<PathBuf>)> {
+        let point = self.open_snapshot(container, name).ok()?;
+        Some(point.usage_at(&self.resource.lxcpath.join(container)))
+    }
+
+    fn named(&self, container: &str, name: &str) -> NamedSnapshot {
+        NamedSnapshot::new(self.snapshot_dir(container), container, name)
+    }
+
+    fn open_snapshot(&self, container: &str, name: &str) -> Performed<RestorePoint> {
+        self.ensure_mounted()?;
+        let named = self.named(container, name);
+        named.open(&self.resource.lxcpath).map_err(in_store)
+    }
+
+    fn thaw_helper(&self) -> [OsString; 4] {
+        let detached = format!("{DETACHED}=1").into();
+        [
+            "env".into(),
+            detached,
+            self.helper.clone().into(),
+            THAW.into(),
+        ]
     }
 }
 
 impl Operation<'_> {
+    pub(super) fn take_snapshot(&self, container: &str, name: &str) -> Performed {
+        self.node.ensure_mounted()?;
+        let (named, lxcpath) = (self.node.named(container, name), &self.resource.lxcpath);
+        let epoch = self.records.state.ledger().map_err(|e| error(&e))?.epoch;
+        let options = SnapshotOptions::default().thaw_helper(self.node.thaw_helper());
+        let report = self.change("taken", || named.take(lxcpath, &options, &mut ()))?;
+        let report = report.map_err(|e| match e.kind() {
+            ha_backup::ErrorKind::NotBtrfs => in_store(e).remedy(format!(
+                "convert it with `failover convert-container {} {container}`",
+                self.resource.name
+            )),
+            _ => in_store(e),
+        })?;
+        let taken = Taken {
+            taken: ha_core::clock::wall_clock(),
+            epoch,
+            node: self.node.name.clone(),
+        };
+        self.change("recorded", || named.record(taken))?
+            .map_err(in_store)?;
+        self.flush_store()?;
+        let omitted = report.containers.into_iter().flat_map(|it| it.omitted);
+        let omitted = Vec::from_iter(omitted.chain(report.failures.iter().map(|e| chain(e))));
+        let root = named.path().join(container).join(report.name);
+        Ok(result(vec![shown(&root).to_string()], &omitted))
+    }
+
+    pub(super) fn restore_snapshot(&self, container: &str, name: &str, into: &str) -> Performed {
+        let (point, lxcpath) = (
+            self.node.open_snapshot(container, name)?,
+            &self.resource.lxcpath,
+        );
+        // It has the original's addresses, so no agent may start it once it is placed.
+        if into != container {
+            self.keep_stopped(into)?;
+        }
+        let report = self.change("copied", || point.restore(lxcpath, into, &mut ()))?;
+        let report = report.map_err(in_store)?;
+        let path = shown(&lxcpath.join(into)).to_string();
+        Ok(result(
+            [vec![path], report.remarks()].concat(),
+            &report.omitted,
+        ))
+    }
+
+    pub(super) fn prepare_rollback(&self, container: &str, name: &str) -> Performed {
+        let point = self.node.open_snapshot(container, name)?;
+        let prepare = || point.prepare_rollback(&self.resource.lxcpath, &mut ());
+        let report = self.change("copied", prepare)?.map_err(in_store)?;
+        Ok(result(report.remarks(), &[]))
+    }
+
+    pub(super) fn roll_back(&self, container: &str, name: &str) -> Performed {
+        let point = self.node.open_snapshot(container, name)?;
+        self.node
+            .refuse_if_used(&Data::Root(container.to_owned()))?;
+        let mut observer = |event: &Event| {
+            if let Event::Replaced(_) = event {
+                self.point("exchanged");
+            }
+        };
+        let roll_back = || point.roll_back(&self.resource.lxcpath, &mut observer);
+        let report = self.change("configured", roll_back)?.map_err(in_store)?;
+        Ok(result(report.remarks(), &report.omitted))
+    }
+
+    pub(super) fn clean_up_rollback(&self, container: &str) -> Performed {
+        self.node.ensure_mounted()?;
+        let discard = || ha_backup::discard_restore(&self.resource.lxcpath, container);
+        self.change("deleted", discard)?.map_err(in_store)?;
+        Ok(Done::now())
+    }
+
     pub(super) fn delete_snapshot(&self, container: &str, name: &str) -> Performed {
         self.node.ensure_mounted()?;
         self.node.refuse_if_used(&Data::Snapshot {
             container: container.to_owned(),
             name: name.to_owned(),
         })?;
-        let dir = self.node.snapshot_dir(container);
-        let record = meta(&dir, name);
-        // The record is deleted last: without it the subvolume could not be identified.
-        let options = DeleteOptions::new().absent_is_success().durable();
-        self.change("deleted", || {
-            btrfs_ops::delete_nested_path(dir.join(name), &options)
-        })?
-        .map_err(in_store)?;
-        match self.change("forgotten", || fs::remove_file(&record))? {
-            Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                return Err(io("file", &record)(e));
-            }
-            _ => {}
-        }
+        let named = self.node.named(container, name);
+        self.change("deleted", || named.delete_data())?
+            .map_err(in_store)?;
+        self.flush_store()?;
+        self.change("forgotten", || named.delete_record())?
+            .map_err(in_store)?;
         self.remove_snapshot_dir(container)?;
         Ok(Done::now())
     }
@@ -173,10 +234,6 @@ impl Operation<'_> {
         let dir = File::open(mount).map_err(io("directory", mount))?;
         btrfs_ops::sync(&dir).map_err(in_store)
     }
-}
-
-fn meta(dir: &Path, name: &str) -> PathBuf {
-    dir.join(format!("{name}.json"))
 }
 
 /// The names in a directory, sorted; none if it does not exist.
@@ -202,21 +259,13 @@ fn names(dir: &Path) -> Result<Vec<String>> {
     Ok(all)
 }
 
-/// The result of a step: the path, the number of nested subvolumes, and what the snapshot lacks. It is incomplete if
-/// something is `lost`.
-fn result(path: &Path, record: &SnapshotRecord, lost: &[Loss]) -> Done {
-    let mut note = shown(path).to_string();
-    if record.nested > 0 {
-        let s = if record.nested == 1 { "" } else { "s" };
-        note.push_str(&format!(", with {} nested subvolume{s}", record.nested));
-    }
-    if !record.lacks.is_empty() {
-        note.push_str(&format!(", NOT INCLUDED: {}", record.lacks.join(", ")));
-    }
-    match lost {
-        [] => Done::now().note(note),
-        _ => Done::now()
-            .note(note)
-            .without(ha_container::described(lost).join(", ")),
+/// The result of a step, which is incomplete if something is `omitted`.
+fn result(mut notes: Vec<String>, omitted: &[String]) -> Done {
+    let omitted = omitted.join(", ");
+    notes.extend((!omitted.is_empty()).then(|| format!("NOT INCLUDED: {omitted}")));
+    match (notes.is_empty(), omitted.is_empty()) {
+        (true, _) => Done::now(),
+        (_, true) => Done::now().note(notes.join("; ")),
+        _ => Done::now().note(notes.join("; ")).without(omitted),
     }
 }

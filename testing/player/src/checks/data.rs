@@ -162,10 +162,12 @@ pub(crate) struct Data {
 }
 
 fn omissions(ran: &Ran) -> String {
-    let lines = ran
+    let (steps, summary) = ran
         .output
-        .lines()
-        .filter(|line| line.contains("NOT INCLUDED"));
+        .split_once("left out:\n")
+        .unwrap_or((&ran.output, ""));
+    let lines = steps.lines().filter(|line| line.contains("NOT INCLUDED"));
+    let lines = lines.chain(summary.lines());
     lines.collect::<Vec<_>>().join("\n")
 }
 
@@ -417,7 +419,13 @@ impl Data {
                     );
                 }
                 let beside = before.container(id).map(|it| it.beside.clone());
-                let new = restored(self.snapshot(id, name), Fidelity::Same, beside);
+                let mut new = restored(self.snapshot(id, name), Fidelity::Same, beside);
+                // The data comes back too, if only this container mounts it.
+                let saved = self
+                    .snapshot(id, name)
+                    .into_iter()
+                    .flat_map(|it| it.possible.clone());
+                new.extend(saved.map(|it| it.changed(|it| it.omitted += &omissions(ran))));
                 self.becomes(id, new, ended, before);
                 if ended != Ended::Unchanged {
                     // The configuration may name other mounts now.

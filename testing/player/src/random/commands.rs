@@ -173,6 +173,7 @@ const CONTAINERS: Table<Command> = &[
         d.on("any", "failover restore $S $C")
             .filter(|_| d.world.guests.len() < MOST_CONTAINERS)
     }),
+    (2, |d| d.on("any", "failover restore $S $C --path /etc")),
     (4, |d| {
         d.on("any", "failover clone $S $C c$N")
             .filter(|_| d.world.guests.len() < MOST_CONTAINERS)

@@ -111,7 +111,7 @@ impl Cluster {
                 "/bin/busybox ls -A /run/ha-failover/fenced 2>/dev/null; \
                  /bin/busybox grep rescue /proc/mounts; \
                  /bin/busybox find /var/lib/ha-failover -name '*.new'; \
-                 /bin/busybox find /srv -maxdepth 4 -name .restoring; \
+                 /bin/busybox find /srv -maxdepth 4 -name '*.restoring'; \
                  true",
             );
             assert!(left.is_empty(), "{case}: {node}: {left}");

@@ -18,6 +18,9 @@ impl Operation<'_> {
     pub(in crate::node) fn delete_container(&self, name: &str) -> Performed {
         self.node.ensure_mounted()?;
         self.node.refuse_if_used(&Data::All(name.to_owned()))?;
+        self.records
+            .tidy(|| ha_backup::discard_restore(&self.resource.lxcpath, name))?
+            .map_err(crate::node::snapshots::in_store)?;
         let failure = |e: ha_container::Error| {
             failed(format!("cannot delete container {name}: {}", chain(&e)))
         };

@@ -16,7 +16,20 @@ use ha_core::model::records::ledger::STORE_DIR;
 use ha_core::placement::is_plain_name;
 use ha_core::stored;
 
+/// The content of the marker of a container that a restore has stopped. Other markers are empty.
+const FOR_RESTORE: &[u8] = b"restore\n";
+
 impl Node {
+    /// Whether a container was [stopped for a restore](Operation::keep_stopped_for_restore), and not started since.
+    #[must_use]
+    pub fn awaits_restore(&self, container: &str) -> bool {
+        let marker = bounded_read::read(
+            self.stop_markers().join(container),
+            bounded_read::Limit::STATE,
+        );
+        marker.is_ok_and(|text| text == FOR_RESTORE)
+    }
+
     /// Whether a container must stay stopped. Reads the store, so it can block while I/O is suspended.
     #[must_use]
     pub fn kept_stopped(&self, container: &str) -> bool {
@@ -49,6 +62,19 @@ impl Operation<'_> {
     ///
     /// If the name is invalid, or the store is not mounted or not writable.
     pub fn keep_stopped(&self, container: &str) -> Result<Done, Failure> {
+        self.write_stop_marker(container, b"")
+    }
+
+    /// Like [`keep_stopped`](Self::keep_stopped), but the status is degraded until that is called, or the container starts.
+    ///
+    /// # Errors
+    ///
+    /// The same.
+    pub fn keep_stopped_for_restore(&self, container: &str) -> Result<Done, Failure> {
+        self.write_stop_marker(container, FOR_RESTORE)
+    }
+
+    fn write_stop_marker(&self, container: &str, content: &[u8]) -> Performed {
         if !is_plain_name(container) {
             return Err(failed(format!(
                 "`{container}` is not a valid container name"
@@ -57,7 +83,7 @@ impl Operation<'_> {
         self.node.ensure_mounted()?;
         let mark = |dir: PathBuf| {
             files::make_dirs(&dir, files::PRIVATE_DIR)
-                .and_then(|()| files::replace(&dir.join(container), b""))
+                .and_then(|()| files::replace(&dir.join(container), content))
         };
         let is_full = |marked: &node_ops::Result<()>| {
             marked

@@ -1,14 +1,17 @@
 //! Works for the commands of `failover`, and records the cluster with each snapshot.
 
+use std::collections::BTreeMap;
 use std::io::stdin;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use bounded_read::Limit;
-use ha_admin::backup_program::{self, Backup, Place, Request, Restored, Selection};
+use ha_admin::backup_program::{
+    self, Backup, Place, Request, Restored, Scheduled, ScheduledSnapshot, Selection,
+};
 use ha_backup::{
-    Backups, Description, Event, Observer, RestoreReport, RestoreSource, SnapshotOptions, Target,
-    clone_container,
+    Backups, Description, Event, Listing, NamedSnapshot, Observer, Repository, RestorePoint,
+    RestoreReport, RestoreSource, SnapshotOptions, Target, clone_container,
 };
 use ha_failover::placement::DEFAULT_PATH;
 use serde::Serialize;
@@ -51,8 +54,12 @@ fn reply() -> Result<String> {
         Request::Move(what, step) => crate::migration::perform(&what, step, input),
         Request::ForcedCommand => encode(ha_backup::FORCED_COMMAND),
         Request::Probe(place) => encode(target(place)?.probe()?),
+        Request::List(settings) => encode(list(&Settings::load(&settings)?)?),
         Request::Describe(selection) => {
-            let backups = nearest(&selection)?.select(&selection.containers);
+            if let Some(point) = named(&selection)? {
+                return encode([backup(point.describe())]);
+            }
+            let backups = backups(&selection)?.select(&selection.containers);
             let all = backups
                 .describe_each(selection.snapshot.as_deref())?
                 .into_iter();
@@ -66,24 +73,18 @@ fn reply() -> Result<String> {
             })))
         }
         Request::FormerStores(home) => encode(ha_backup::predecessors(&home)),
-        Request::Fetch(selection, lxcpath) => {
-            let backups = nearest(&selection)?;
-            encode(backups.fetch(source(&selection)?, lxcpath, &mut ())?)
-        }
-        Request::Restore(selection, lxcpath) => restored(|observer| {
-            let backups = nearest(&selection)?;
-            Ok(backups.replace(source(&selection)?, lxcpath, observer)?)
+        Request::Prepare(selection, lxcpath) => restored(|observer| {
+            Ok(point(&selection, &lxcpath)?.prepare_replace(&lxcpath, observer)?)
         }),
+        Request::Restore(selection, lxcpath) => {
+            restored(|observer| Ok(point(&selection, &lxcpath)?.replace(&lxcpath, observer)?))
+        }
         Request::RestorePath(selection, lxcpath, path) => restored(|observer| {
-            let backups = nearest(&selection)?;
-            Ok(backups.restore_path(source(&selection)?, lxcpath, path, observer)?)
+            Ok(point(&selection, &lxcpath)?.restore_path(&lxcpath, &path, observer)?)
         }),
-        Request::Clone(selection, lxcpath, name) if selection.snapshot.is_some() => {
-            restored(|observer| {
-                let backups = nearest(&selection)?;
-                Ok(backups.restore(source(&selection)?, lxcpath, &name, observer)?)
-            })
-        }
+        Request::Clone(selection, lxcpath, name) if selection.snapshot.is_some() => restored(
+            |observer| Ok(point(&selection, &lxcpath)?.restore(&lxcpath, &name, observer)?),
+        ),
         Request::Clone(selection, lxcpath, name) => restored(|observer| {
             let options = SnapshotOptions::default().thaw_helper(["/proc/self/exe", THAW_HELPER]);
             let original = (&*lxcpath, container(&selection)?);
@@ -106,19 +107,60 @@ fn container(selection: &Selection) -> Result<&str> {
     Ok(selection.containers.first().context("no container")?)
 }
 
-fn source(selection: &Selection) -> Result<RestoreSource<'_>> {
-    Ok(RestoreSource::new(
-        container(selection)?,
-        selection.snapshot.as_deref(),
-    ))
+fn named(selection: &Selection) -> Result<Option<RestorePoint>> {
+    let (Place::Named(dir, lxcpath), Some(name)) = (&selection.place, &selection.snapshot) else {
+        return Ok(None);
+    };
+    let snapshot = NamedSnapshot::new(dir, container(selection)?, name);
+    Ok(Some(snapshot.open(lxcpath)?))
+}
+
+fn point(selection: &Selection, lxcpath: &Path) -> Result<RestorePoint> {
+    if let Some(point) = named(selection)? {
+        return Ok(point);
+    }
+    let source = RestoreSource::new(container(selection)?, selection.snapshot.as_deref());
+    Ok(backups(selection)?.nearest(source, lxcpath)?)
+}
+
+fn list(settings: &Settings) -> Result<Scheduled> {
+    let mut all: BTreeMap<String, BTreeMap<String, ScheduledSnapshot>> = BTreeMap::new();
+    let mut add = |listing: Listing, place: fn(&mut ScheduledSnapshot) -> &mut bool| {
+        for (container, entries) in listing.containers {
+            for entry in entries {
+                let of_container = all.entry(container.clone()).or_default();
+                let snapshot = of_container.entry(entry.name.clone()).or_default();
+                *place(snapshot) = entry.defect().is_none();
+                (snapshot.name, snapshot.omitted) = (entry.name, entry.omitted);
+            }
+        }
+    };
+    let store = Repository::new(settings.dir("SNAPSHOTS")?);
+    if store.path().exists() {
+        add(store.list()?, |it| &mut it.in_store);
+    }
+    let mut target_problem = None;
+    if !settings.words("TARGET")?.is_empty() {
+        match scheduled::target(settings).and_then(|it| Ok(Backups::on(it).list()?)) {
+            Ok(listing) => add(listing, |it| &mut it.on_target),
+            Err(error) => target_problem = Some(format!("{error:#}")),
+        }
+    }
+    let snapshots = all
+        .into_iter()
+        .map(|(name, it)| (name, it.into_values().collect()));
+    Ok(Scheduled {
+        snapshots: snapshots.collect(),
+        target_problem,
+    })
 }
 
 /// The target, with the snapshots that were sent to it if the settings name it.
-fn nearest(selection: &Selection) -> Result<Backups> {
+fn backups(selection: &Selection) -> Result<Backups> {
     let backups = Backups::on(target(selection.place.clone())?);
     Ok(match &selection.place {
         Place::Settings(name) => backups.sent_from(Settings::load(name)?.dir("SNAPSHOTS")?),
-        Place::Directory(..) => backups,
+        _ => backups,
     })
 }
 
@@ -143,6 +185,7 @@ fn target(place: Place) -> Result<Target> {
         Place::Settings(name) => scheduled::target(&Settings::load(&name)?),
         Place::Directory(dir, via) if via.is_empty() => Ok(Target::files(dir)),
         Place::Directory(dir, via) => Ok(Target::remote_files(via, dir)?),
+        Place::Named(..) => bail!("a named snapshot has no target"),
     }
 }
 

@@ -173,6 +173,9 @@ pub(crate) enum Command {
         /// The timeout for starting the container, and for the command.
         #[arg(long, default_value = "60s", value_parser = parse_duration, value_name = "TIME")]
         deadline: Duration,
+        /// The store's snapshots, if this is its scheduled test.
+        #[arg(skip)]
+        sent_from: Option<PathBuf>,
     },
     /// Runs a scheduled job if its store is mounted here, and records the result for `failover status`.
     Run {

@@ -176,12 +176,14 @@ fn run(command: &Command) -> Result<Output> {
             source,
             run,
             deadline,
+            sent_from,
         } => {
             let mut options = TestOptions::default().command(run).timeout(*deadline);
             if let Some(snapshot) = &source.snapshot {
                 options = options.snapshot(snapshot);
             }
             let backups = backups(&source.from, &source.host)?.select(containers);
+            let backups = sent_from.iter().fold(backups, Backups::sent_from);
             let report = backups.test_restore(&source.lxcpath, &options, progress)?;
             render::restore_test(&report, containers.len() == 1)
         }

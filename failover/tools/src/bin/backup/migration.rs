@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use ha_admin::backup_program::{Move, MoveState, MoveStep, Store};
 use ha_backup::migration::{Arrival, Departure, Obstacle, Paths, Stage, move_backups};
-use ha_node::node::{relocated_snapshot_record, snapshot_directory};
+use ha_node::node::snapshot_directory;
 use ha_node::state::backups::Outcome;
 use node_ops::paths::resolve;
 
@@ -36,8 +36,7 @@ pub(crate) fn perform(what: &Move, step: MoveStep, input: impl BufRead) -> Resul
         MoveStep::Begin(should_run) => encode(departure()?.begin(&what.to.resource, should_run)?),
         MoveStep::Send(scope, received) => {
             let mut output = BufWriter::new(stdout().lock());
-            let adapt = &relocated_snapshot_record;
-            departure()?.send((scope, &new_home), received, adapt, &mut output)?;
+            departure()?.send((scope, &new_home), received, &mut output)?;
             Ok(String::new())
         }
         MoveStep::Receive => {

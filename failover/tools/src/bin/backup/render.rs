@@ -147,7 +147,9 @@ fn with_hint(error: &Error) -> String {
         }
         ErrorKind::Stalled => "check the remote host and the network, or raise --stall-deadline",
         ErrorKind::NoTarget => "send to the target first, or omit --to",
-        ErrorKind::Btrfs if format!("{error:#}").contains(".stream: ") => {
+        ErrorKind::Btrfs
+            if !error.is_lack_of_space() && format!("{error:#}").contains(".stream: ") =>
+        {
             "if `backup verify` calls that file damaged, delete it on the target, and `send` replaces it or begins a new chain"
         }
         _ => return format!("{error:#}"),

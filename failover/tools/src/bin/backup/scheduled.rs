@@ -190,12 +190,14 @@ fn test_target(settings: &Settings, local: Command, execute: Execute<'_>) -> Res
         Command::RestoreTest {
             source,
             containers: tested,
+            sent_from,
             ..
         },
         Command::Send { target, .. },
     ) = (&mut test, command(settings, Job::Send)?)
     {
         containers.clone_from(tested);
+        *sent_from = Some(settings.dir("SNAPSHOTS")?.into());
         source.from = target.to;
         source.host = Host::from(&target.options);
     }

@@ -278,7 +278,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         login: Login,
     },
-    /// List the snapshots of the mounted store.
+    /// List the snapshots and backups of the mounted store.
     Snapshots {
         /// The resource.
         resource: String,
@@ -563,7 +563,7 @@ pub(crate) enum RequestCommand {
         /// The container.
         container: String,
     },
-    /// Roll a container back to a snapshot. Its current state is kept as a new snapshot.
+    /// Roll a container and its mounted data back to a snapshot. Its current state is kept as a new snapshot.
     Rollback {
         /// The resource.
         resource: String,
@@ -590,7 +590,7 @@ pub(crate) enum RequestCommand {
         #[arg(long, value_name = "TEXT")]
         accept: String,
     },
-    /// Take a read-only snapshot of a container, in the store.
+    /// Take a read-only snapshot of a container and its mounted data, in the store.
     Snapshot {
         /// The resource.
         resource: String,

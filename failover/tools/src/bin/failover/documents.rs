@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ha_admin::backup_program::ScheduledSnapshot;
 use ha_failover::disarmed::Mode;
 use ha_failover::facts::SnapshotFacts;
 use ha_failover::journal::HistoryEntry;
@@ -92,8 +93,13 @@ pub(crate) enum Document<'a> {
     /// `snapshots`
     Snapshots {
         resource: &'a str,
-        /// The snapshots, by container.
+        /// The named snapshots, by container.
         snapshots: &'a BTreeMap<String, Vec<SnapshotFacts>>,
+        /// Those of the backup jobs, by container.
+        scheduled: &'a BTreeMap<String, Vec<ScheduledSnapshot>>,
+        /// Why `scheduled` may lack some, or not know that the target has them.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        problem: Option<&'a str>,
     },
     /// `space`
     Space {

@@ -2,6 +2,7 @@
 
 use ha_core::human;
 use ha_failover::{Error, ErrorKind, Node, Result};
+use node_ops::shown;
 use tools::exit;
 
 use crate::documents::Document;
@@ -33,8 +34,21 @@ pub(crate) fn list(mut node: Node, only: Option<&str>, output: &Output) -> Resul
         .remedy("run it on the active node"));
     }
     let mut snapshots = facts.snapshots;
+    let (mut scheduled, problem) = match ha_admin::scheduled_snapshots(&node.resource().name) {
+        Ok(it) => (
+            it.snapshots,
+            it.target_problem.map(|it| format!("the target: {it}")),
+        ),
+        Err(error) => (
+            Default::default(),
+            Some(format!("the backups: {}", error.chain())),
+        ),
+    };
     if let Some(only) = only {
-        if !snapshots.contains_key(only) && !facts.containers.contains_key(only) {
+        if !snapshots.contains_key(only)
+            && !scheduled.contains_key(only)
+            && !facts.containers.contains_key(only)
+        {
             let names: Vec<_> = facts.containers.keys().map(String::as_str).collect();
             return Err(Error::new(
                 ErrorKind::Usage,
@@ -43,12 +57,15 @@ pub(crate) fn list(mut node: Node, only: Option<&str>, output: &Output) -> Resul
             .remedy(format!("it has: {}", names.join(", "))));
         }
         snapshots.retain(|container, _| container == only);
+        scheduled.retain(|container, _| container == only);
     }
     output.json(&Document::Snapshots {
         resource: &node.resource().name,
         snapshots: &snapshots,
+        scheduled: &scheduled,
+        problem: problem.as_deref(),
     });
-    if snapshots.values().all(Vec::is_empty) {
+    if snapshots.values().all(Vec::is_empty) && scheduled.is_empty() && problem.is_none() {
         let of = only.unwrap_or(&node.resource().name);
         output.say(&format!("no snapshots of {of}"));
     }
@@ -64,6 +81,28 @@ pub(crate) fn list(mut node: Node, only: Option<&str>, output: &Output) -> Resul
             };
             output.say(&format!("{container}  {}  {about}", snapshot.name));
         }
+    }
+    for (container, all) in &scheduled {
+        for snapshot in all {
+            let place = match (snapshot.in_store, snapshot.on_target) {
+                (true, true) => "in the store and on the target",
+                (true, false) => "in the store",
+                (false, true) => "on the target",
+                (false, false) => "damaged or unfinished",
+            };
+            let lacks = match &snapshot.omitted[..] {
+                [] => String::new(),
+                omitted => format!("; NOT INCLUDED: {}", shown(&omitted.join(", "))),
+            };
+            output.say(&format!(
+                "{}  {}  {place}{lacks}",
+                shown(container),
+                snapshot.name
+            ));
+        }
+    }
+    if let Some(problem) = problem {
+        tools::complain(&format!("failover: cannot list {problem}"));
     }
     Ok(exit::DONE)
 }

@@ -94,7 +94,7 @@ pub(crate) enum AdminCommand {
         /// The target, as it was given to `enable backups --to` [default: the present one].
         #[arg(long, value_name = "[HOST:]/DIR")]
         from: Option<ha_admin::BackupTarget>,
-        /// The backup, as `backup list` names it [default: the newest].
+        /// The snapshot or backup, as `failover snapshots` names it [default: the newest backup].
         #[arg(long, value_name = "TIME")]
         snapshot: Option<String>,
         /// The store that has made the backups [default: this one].
@@ -114,7 +114,7 @@ pub(crate) enum AdminCommand {
         container: String,
         /// The name of the copy.
         name: String,
-        /// Copy this backup, as `backup list` names it [default: the container as it is now].
+        /// Copy this snapshot or backup, as `failover snapshots` names it [default: the container as it is now].
         #[arg(long, value_name = "TIME")]
         snapshot: Option<String>,
         /// A static address in place of the original's, such as 10.1.0.21/24.
