@@ -102,6 +102,7 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
             })
         }),
         Call::FinishContainer(call) => answer(call, |it| {
+            backups::release(local, &it.resource, &it.name)?;
             local
                 .cluster()
                 .and_then(|cluster| container::finish(&cluster, &it.resource, &it.name))
@@ -183,9 +184,10 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         Call::PrepareRestore(call) => answer(call, |it| {
             backups::prepare(local, &it.resource, it.selection)
         }),
-        Call::AwaitRestore(call) => answer(call, |it| {
-            backups::await_restore(local, &it.resource, &it.name)
-        }),
+        Call::DiscardRestore(call) => {
+            answer(call, |it| backups::discard(local, &it.resource, &it.name))
+        }
+        Call::HoldContainer(call) => answer(call, |it| backups::hold(local, it.resource, it.name)),
         Call::RestoreContainer(call) => answer(call, |it| {
             backups::restore(local, &it.resource, it.selection)
         }),

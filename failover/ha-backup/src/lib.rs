@@ -76,7 +76,7 @@ pub use restore_test::{PassedTest, TestOptions, TestReport};
 pub use send::{SendReport, SentSnapshot};
 pub use serve::serve;
 pub use snapshot::{ContainerSnapshot, Quiescence, SnapshotOptions, SnapshotReport};
-pub use staging::{complete_restore, discard_restore};
+pub use staging::{complete_restore, discard_restore, is_half_restored};
 pub use status::{BackupStatus, LastSuccess, StatusReport};
 pub use target::Target;
 pub use verify::{VerifiedFile, verify};

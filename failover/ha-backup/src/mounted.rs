@@ -13,7 +13,8 @@ use ha_container::users::Neighbours;
 use ha_container::{Bytes, Place, Role, Usage, Used};
 
 use crate::error::Result;
-use crate::manifest::MountSource;
+use crate::layout::part_name;
+use crate::manifest::{Manifest, MountSource};
 
 /// A subvolume, and what the container mounts from it.
 pub(crate) struct Holder {
@@ -30,27 +31,44 @@ impl Holder {
     pub(crate) fn is_whole(&self) -> bool {
         self.has(Path::new(""))
     }
+}
 
-    /// Deletes everything but the mounted data from a writable snapshot.
-    pub(crate) fn strip(&self, snapshot: &Dir) -> Result<()> {
-        let mut left = vec![PathBuf::new()];
-        while let Some(path) = left.pop() {
-            let dir = snapshot.dir(&path)?;
-            for name in dir.names()? {
-                let child = path.join(&name);
-                if self.has(&child) {
-                    continue;
-                }
-                let leads_on = |source: &MountSource| source.within.path().starts_with(&child);
-                if self.sources.iter().any(leads_on) && dir.inode(&name)?.metadata().is_dir() {
-                    left.push(child);
-                } else {
-                    dir.inode("")?.unlocked(|| remove_tree(&dir, &name))??;
-                }
+/// Deletes everything but the `sources` from a writable snapshot.
+pub(crate) fn strip(snapshot: &Dir, sources: &[&Path]) -> Result<()> {
+    let mut left = vec![PathBuf::new()];
+    while let Some(path) = left.pop() {
+        let dir = snapshot.dir(&path)?;
+        for name in dir.names()? {
+            let child = path.join(&name);
+            if sources.iter().any(|source| child.starts_with(source)) {
+                continue;
+            }
+            let leads_on = sources.iter().any(|source| source.starts_with(&child));
+            if leads_on && dir.inode(&name)?.metadata().is_dir() {
+                left.push(child);
+            } else {
+                dir.inode("")?.unlocked(|| remove_tree(&dir, &name))??;
             }
         }
-        Ok(())
     }
+    Ok(())
+}
+
+/// Strips the parts of the snapshot `name` in `dir` that are still writable, and makes them read-only.
+pub(crate) fn trim(dir: &Dir, name: &str, manifest: &Manifest) -> Result<()> {
+    for mounted in &manifest.mounted {
+        let dir = dir.dir(part_name(name, mounted.part))?;
+        let part = Subvolume::from_fd(dir.dir("")?.into())?;
+        if part.info()?.access == Access::ReadWrite {
+            mounted.quota.lift(&part)?;
+            strip(
+                &dir,
+                &Vec::from_iter(mounted.sources.iter().map(|it| it.within.path())),
+            )?;
+            part.make_read_only()?;
+        }
+    }
+    Ok(())
 }
 
 /// Selects the mounts that can be saved: those from the file system `store` that contain neither the container nor its

@@ -14,10 +14,11 @@ use node_ops::{files, shown};
 use serde::{Deserialize, Serialize};
 
 use self::record::{Record, VERSION};
-use crate::error::{At, Error, Result, error};
+use crate::error::{At, Error, Result, ensure, error};
 use crate::event::Observer;
 use crate::layout::CONFIG_LIMIT;
 use crate::lineage;
+use crate::mounted::trim;
 use crate::repository::Repository;
 use crate::restore::{Purpose, RestorePoint, RestoreSource};
 use crate::snapshot::{SnapshotOptions, SnapshotReport};
@@ -80,12 +81,36 @@ impl NamedSnapshot {
     ) -> Result<SnapshotReport> {
         files::make_dirs(&self.dir, files::PRIVATE_DIR)?;
         let dir = Dir::open(&self.dir)?;
+        let is_dir = |name: &str| dir.find(name).map(|it| it.map(|it| it.metadata().is_dir()));
+        ensure!(
+            is_dir(&self.name)? != Some(false) && is_dir(&self.record_name())? != Some(true),
+            AlreadyExists,
+            "`{}` differs from another snapshot's name only by `.json`; choose another name",
+            shown(&self.name)
+        );
         remove_tree(&dir, &self.name)?;
         lineage::ensure_identity(&lxcpath.join(&self.container))?;
         Subvolume::create(&dir, &self.name)?;
         let repository = Repository::new(self.path()).select([&self.container]);
         let taken = repository.snapshot(lxcpath, options, observer);
         taken.inspect_err(|_| drop(remove_tree(&dir, &self.name)))
+    }
+
+    /// Deletes the files around the mounted data from the container's snapshots in `dir`, where that was deferred.
+    ///
+    /// # Errors
+    ///
+    /// If the store cannot be written to.
+    pub fn trim_all(dir: &Path, container: &str) -> Result<()> {
+        for name in Dir::open(dir).and_then(|it| it.names()).unwrap_or_default() {
+            let snapshot = Self::new(dir, container, &name.to_string_lossy());
+            let is_current = matches!(snapshot.read_record(), Ok(Some(it)) if it.format1.is_none());
+            // A damaged one is reported when it is used.
+            if is_current && let Ok(point) = snapshot.open_repository() {
+                trim(&Dir::open(point.dir())?, &point.entry.name, &point.manifest)?;
+            }
+        }
+        Ok(())
     }
 
     /// Completes it.
@@ -133,7 +158,11 @@ impl NamedSnapshot {
         if let Some(earlier) = self.read_record()?.ok_or_else(missing)?.format1 {
             return earlier.into_point(self, &lxcpath.join(&self.container));
         }
-        let repository = Repository::new(self.path());
+        self.open_repository()
+    }
+
+    fn open_repository(&self) -> Result<RestorePoint> {
+        let (repository, name) = (Repository::new(self.path()), shown(&self.name));
         // It is named, because it may be dated in the future.
         let time = repository.entries(&self.container)?.pop().map(|it| it.name);
         let source = RestoreSource::new(&self.container, time.as_deref());

@@ -98,8 +98,8 @@ impl<'a> Parts<'a> {
         Ok(())
     }
 
-    /// Makes the parts what `manifest` says. The container need not be frozen for that.
-    pub(crate) fn finish(&mut self, manifest: &Manifest) -> Result<()> {
+    /// Deletes the parts that `manifest` no longer lists.
+    pub(crate) fn delete_unused(&mut self, manifest: &Manifest) -> Result<()> {
         let mounted = manifest.mounted.iter();
         let nested = mounted
             .clone()
@@ -108,17 +108,7 @@ impl<'a> Parts<'a> {
         let used: HashSet<_> = (nested.map(|it| it.part))
             .chain(mounted.map(|it| it.part))
             .collect();
-        self.delete(|number| !used.contains(&number))?;
-        for (holder, mounted) in self.holders.iter().zip(&manifest.mounted) {
-            if !holder.is_whole() {
-                let dir = self.dir.dir(part_name(self.snapshot, mounted.part))?;
-                let part = Subvolume::from_fd(dir.dir("")?.into())?;
-                mounted.quota.lift(&part)?;
-                holder.strip(&dir)?;
-                part.make_read_only()?;
-            }
-        }
-        Ok(())
+        self.delete(|number| !used.contains(&number))
     }
 
     /// The wanted subvolumes below `top`, and those that cannot be read.

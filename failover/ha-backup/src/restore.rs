@@ -15,7 +15,7 @@ pub(crate) mod swaps;
 
 use std::path::Path;
 
-use confined_fs::{Dir, Loss};
+use confined_fs::{Dir, Inode, Loss};
 use ha_container::users::Neighbours;
 use ha_container::{Budget, Role};
 use lxc_rs::{ContainerName, LxcPath};
@@ -25,6 +25,7 @@ use node_ops::shown;
 use self::config::ConfigRestore;
 pub(crate) use self::config::Purpose;
 use self::mounted::MountedRestore;
+pub(crate) use self::mounted::other_user;
 pub use self::point::{Description, RestorePoint, RestoreSource};
 use self::rollback::Present;
 pub(crate) use self::rootfs::Counted;
@@ -186,12 +187,48 @@ impl RestorePoint {
         let (staging, report) = self.stage(&lxcpath, &name, purpose, observer)?;
         // The neighbours that run now may be stopped before the commit.
         let is_harmless = match purpose {
-            Purpose::Replace => require_no_loss(&lxcpath, &name, &staging, &[]),
+            Purpose::Replace => require_no_loss(&lxcpath, &name, &staging, &[])
+                .and_then(|()| self.require_mounts(&lxcpath, &name, &staging)),
             _ => Ok(()),
         };
         match is_harmless.and_then(|()| staging.save()) {
             Ok(()) => Ok(report),
             Err(error) => staging.remove().and(Err(error)),
+        }
+    }
+
+    /// Refuses to replace a running container by one that cannot start, because data that it mounts is missing.
+    fn require_mounts(
+        &self,
+        lxcpath: &LxcPath,
+        name: &ContainerName,
+        staging: &StagingDir,
+    ) -> Result<()> {
+        let home = lxcpath.container_dir(name);
+        let ((usage, restored), staged) = (
+            self.usage_at(&home),
+            Dir::open(staging.lxcpath())?.dir(name.as_str())?,
+        );
+        let is_missing = |path: &Path| match path.strip_prefix(&home) {
+            Ok(own) => staged.inode(own).is_err_and(|error| !error.is_obstructed()),
+            Err(_) => path.is_absolute() && Inode::without_links(&resolve(path)).is_err(),
+        };
+        let needed = usage
+            .mounts()
+            .iter()
+            .filter(|it| it.is_bind() && !it.has("optional"));
+        let mut needed = needed
+            .map(|it| &it.source)
+            .filter(|path| !restored.iter().any(|it| path.starts_with(it)));
+        let runs = lxc_rs::active(lxcpath)?.contains(name);
+        match needed.find(|path| runs && is_missing(path)) {
+            Some(path) => Err(error!(
+                InvalidInput,
+                "{} mounts {}, which it does not hold, so the container could not start; choose another one, or stop the container to restore it anyway",
+                shown(&self.name),
+                shown(path)
+            )),
+            None => Ok(()),
         }
     }
 
@@ -226,7 +263,7 @@ impl RestorePoint {
                 )?,
             };
         // The transfer may have taken hours.
-        let mut is_free = require_stopped(&path, &name);
+        let mut is_free = staging.save().and_then(|()| require_stopped(&path, &name));
         if purpose == Purpose::Replace {
             is_free = is_free
                 .and_then(|()| require_no_loss(&path, &name, &staging, &lxc_rs::active(&path)?));
@@ -316,7 +353,7 @@ impl RestorePoint {
             original_place: keeps_name.then_some(&place),
             replaces: purpose != Purpose::Keep,
             present: present.as_ref(),
-            swaps: &mut staging.plan.swaps,
+            plan: &mut staging.plan,
         };
         let mut lost = mounted.run(manifest, &mut budget, notes)?;
         let root = seal::Tree {
@@ -398,7 +435,7 @@ fn require_no_loss(
         shown(&lxcpath.container_dir(name))
     );
     let restored = Dir::open(staging.lxcpath())?.dir(name.as_str())?;
-    for (user, used, path) in Neighbours::read(&home, [lxcpath.as_path()]).paths() {
+    for (user, used, path) in Neighbours::around(&lxcpath.container_dir(name)).paths() {
         let Ok(path) = path.strip_prefix(&home) else {
             continue;
         };

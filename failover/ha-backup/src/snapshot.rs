@@ -11,7 +11,7 @@ use bounded_read::Limit;
 use btrfs_ops::Subvolume;
 use confined_fs::Dir;
 use ha_container::Usage;
-use ha_container::users::Neighbours;
+use ha_container::users::{HOST_LXCPATH, Neighbours};
 use lxc_rs::{ConfigFile, Container, ContainerName, ErrorKind, LxcPath, State};
 use node_ops::shown;
 
@@ -101,11 +101,15 @@ impl Repository {
             names.retain(|name| !is_set_aside(&path.as_path().join(name)));
         }
         report.name = unused_name(&names, &self.dir);
-        let (mut sources, all) = (Vec::new(), Neighbours::all([path.as_path()]));
+        let (mut sources, all) = (
+            Vec::new(),
+            Neighbours::all([path.as_path(), HOST_LXCPATH.as_ref()]),
+        );
         for name in names {
             match prepare(path, &name, &all, &self.dir, options.freeze) {
                 Ok(mut source) => {
                     source.manifest.annotation = options.annotations.get(&name).cloned();
+                    source.defers_trim = options.defers_trim;
                     sources.push(source);
                 }
                 Err(SkipReason::NotSubvolume) if self.selection.is_empty() => {
@@ -184,6 +188,7 @@ fn prepare(
         config,
         manifest,
         quiescence,
+        defers_trim: false,
         container,
     })
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use bounded_read::Limit;
 use confined_fs::Dir;
 use ha_container::subvolumes::remove_tree;
-use ha_container::{Usage, exposure};
+use ha_container::{Bytes, Usage, exposure};
 use lxc_rs::{Container, ContainerName, ErrorKind, LxcPath};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
@@ -29,7 +29,8 @@ use crate::error::{At, Context, Error, Result, ensure, error};
 use crate::event::{Event, Observer};
 use crate::layout::CONFIG_LIMIT;
 use crate::note::RestoreNote;
-use crate::restore::swaps::Swaps;
+use crate::restore::other_user;
+use crate::restore::swaps::{Swaps, delete_unlisted};
 
 const PREFIX: &str = ".backup-unfinished.";
 /// The start of the configuration that a replaced container gets, and the file with its former one.
@@ -55,6 +56,8 @@ pub(crate) struct Plan {
     pub(crate) swaps: Swaps,
     /// The container's directory stays, and must get the owner that its new ID map needs.
     pub(crate) changes_id_map: bool,
+    /// The mounted data that is replaced, which must still have no other user then.
+    pub(crate) replaced_data: Vec<Bytes>,
     pub(crate) omitted: Vec<String>,
 }
 
@@ -67,8 +70,13 @@ impl Plan {
         }
     }
 
-    fn is_for(&self, key: &str) -> bool {
-        self.key == key && self.swaps.are_current()
+    fn needs_completion(&self) -> Result<bool> {
+        Ok(self.swaps.are_interrupted()? || self.changes_id_map && self.swaps.have_begun()?)
+    }
+
+    fn is_for(&self, key: &str, home: &Path) -> bool {
+        let is_own = |data: &Bytes| other_user(home, data.path()).is_ok_and(|it| it.is_none());
+        self.key == key && self.swaps.are_current() && self.replaced_data.iter().all(is_own)
     }
 }
 
@@ -89,18 +97,20 @@ impl StagingDir {
         let dir = lxcpath.create_dirs(dir_name(name), 0o711)?;
         let mut staging = Self::lock(&lxcpath, name)?.ok_or_else(|| busy(dir.path(), name))?;
         staging.empty()?;
+        staging.plan.swaps.staging = Some(dir);
         Ok(staging)
     }
 
     /// Whether the restore `key` of a container is staged, and can still be committed.
     pub(crate) fn is_prepared(lxcpath: &Path, container: &str, key: &str) -> bool {
-        Plan::read(lxcpath, container).is_ok_and(|plan| plan.is_some_and(|it| it.is_for(key)))
+        Plan::read(lxcpath, container)
+            .is_ok_and(|plan| plan.is_some_and(|it| it.is_for(key, &lxcpath.join(container))))
     }
 
     /// Takes over the directory of such a restore.
     pub(crate) fn resume(lxcpath: &Path, name: &ContainerName, key: &str) -> Result<Option<Self>> {
         let staging = Self::lock(&Dir::open(lxcpath)?, name)?;
-        Ok(staging.filter(|it| it.plan.is_for(key)))
+        Ok(staging.filter(|it| it.plan.is_for(key, &lxcpath.join(name.as_str()))))
     }
 
     /// The directory, which is an lxcpath of its own.
@@ -113,18 +123,19 @@ impl StagingDir {
         Ok(self.dir.create_dir(self.name.as_str(), 0o770)?)
     }
 
-    /// Makes the copies durable, and then the plan.
+    /// Makes the copies durable, and then the plan, unless that has been done.
     pub(crate) fn save(&self) -> Result<()> {
+        if self.dir.find(PLAN)?.is_some() {
+            return Ok(());
+        }
         let text = serde_json::to_vec(&self.plan).at(self.dir.path())?;
-        self.flush()?;
+        nix::unistd::syncfs(&self.dir).at(self.dir.path())?;
         Ok(self.dir.replace(PLAN, &text, 0o600, None)?)
     }
 
     /// Moves the copies to their places. Returns notes about what was there.
     pub(crate) fn commit(&mut self, observer: &mut dyn Observer) -> Result<Vec<RestoreNote>> {
-        if self.dir.find(PLAN)?.is_none() {
-            self.save()?;
-        }
+        self.save()?;
         self.swap(observer)?;
         let notes = self.plan.swaps.keep_former()?;
         btrfs_ops::sync(&self.dir)?;
@@ -138,10 +149,6 @@ impl StagingDir {
             exposure::restrict(&Dir::open(usage.home())?, &usage)?;
         }
         Ok(())
-    }
-
-    fn flush(&self) -> Result<()> {
-        nix::unistd::syncfs(&self.dir).at(self.dir.path())
     }
 
     /// Whether a later process may still commit the plan.
@@ -194,11 +201,14 @@ impl StagingDir {
 
     /// Deletes the contents of the directory, including a running container that a killed run has left.
     fn empty(&mut self) -> Result<()> {
-        if self.plan.swaps.are_interrupted()? {
+        if self.plan.needs_completion()? {
             self.swap(&mut ())?;
         }
         self.plan.swaps.keep_former()?;
         self.plan.swaps.delete_spares()?;
+        if self.dir.find(PLAN)?.is_none() {
+            delete_unlisted(&self.dir)?;
+        }
         self.plan = Plan::default();
         // Only a container with a monitor can be running. The configuration of another one may be the reason for the
         // failure, so it is not loaded.
@@ -214,7 +224,10 @@ impl StagingDir {
                 stopped => stopped?,
             }
         }
-        for name in self.dir.names()? {
+        // Without the plan, the names of its copies would count as those of leftovers.
+        let mut names = self.dir.names()?;
+        names.sort_by_key(|name| name == PLAN);
+        for name in names {
             remove_tree(&self.dir, name)?;
         }
         Ok(())
@@ -240,13 +253,20 @@ pub fn complete_restore(lxcpath: &Path, container: &str) -> Result<bool> {
         return Ok(false);
     };
     let is_interrupted = plan.swaps.are_interrupted()?;
-    if is_interrupted || plan.changes_id_map && !plan.swaps.are_current() {
+    if plan.needs_completion()? {
         let name = ContainerName::new(container)?;
         let staging = StagingDir::lock(&Dir::open(lxcpath)?, &name)?;
         let dir = lxcpath.join(dir_name(&name));
         staging.ok_or_else(|| busy(&dir, &name))?.commit(&mut ())?;
     }
     Ok(is_interrupted)
+}
+
+/// Whether [`complete_restore`] has work to do.
+#[must_use]
+pub fn is_half_restored(lxcpath: &Path, container: &str) -> bool {
+    let plan = Plan::read(lxcpath, container).ok().flatten();
+    plan.is_some_and(|it| it.swaps.are_interrupted().unwrap_or_default())
 }
 
 /// Deletes what a restore or rollback of a container has prepared or replaced, unless it still runs.

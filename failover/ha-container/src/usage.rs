@@ -235,6 +235,23 @@ impl Usage {
         })
     }
 
+    /// The MAC and IP addresses that a configuration fixes, such as `10.1.0.20 on br0`.
+    #[must_use]
+    pub fn static_addresses(&self) -> Vec<String> {
+        let fixed = self.networks().filter_map(|(number, part, value)| {
+            let item = |part| self.value(&format!("lxc.net.{number}.{part}"))?.to_str();
+            let address = value.to_str()?.split(['/', ' ']).next()?.to_lowercase();
+            // liblxc replaces each `x` at random.
+            let is_fixed = matches!(part, "hwaddr" | "ipv4.address" | "ipv6.address")
+                && !address.contains('x');
+            let vlan = item("veth.vlan.id").or_else(|| item("vlan.id"));
+            let vlan = vlan.map(|id| format!(" in VLAN {id}")).unwrap_or_default();
+            let link = item("link").filter(|_| is_fixed)?;
+            Some(format!("{address} on {link}{vlan}"))
+        });
+        fixed.collect()
+    }
+
     /// Where a path is. Symbolic links are followed only outside the container's directory.
     #[must_use]
     pub fn place(&self, used: &Used) -> Place {

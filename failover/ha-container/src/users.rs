@@ -17,6 +17,9 @@ use crate::error::Result;
 use crate::usage::{Usage, Used};
 pub use node_ops::DataUser as User;
 
+/// The lxcpath of containers that run outside the stores.
+pub const HOST_LXCPATH: &str = "/var/lib/lxc";
+
 /// Whether the container whose data is examined may be running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
@@ -63,6 +66,15 @@ impl Neighbours {
         found.all.retain(|(_, usage)| usage.home() != real);
         found.own = home.file_name().unwrap_or_default().to_owned();
         found
+    }
+
+    /// Like [`read`](Self::read), for the container's own lxcpath and that of the host.
+    #[must_use]
+    pub fn around(home: &Path) -> Self {
+        Self::read(
+            home,
+            home.parent().into_iter().chain([Path::new(HOST_LXCPATH)]),
+        )
     }
 
     /// Who would lose something if the directory `dir` were deleted or replaced: containers that name something in it,

@@ -85,7 +85,7 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
                 keep,
                 accept,
             } => planner.plan_split_brain_resolution(victim, keep.as_deref(), accept),
-            Request::Snapshot { container, name } => planner.plan_snapshot(container, name),
+            Request::Snapshot { container, name } => planner.plan_snapshot(container, name, false),
             Request::RestoreSnapshot {
                 container,
                 name,

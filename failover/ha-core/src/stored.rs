@@ -140,8 +140,8 @@ table! {
             "while that is certain", "the agent waits until it is certain again";
         DISK_FAILED = "disk-failed", None, "the mark of a failed disk, by the agent of an earlier release",
             "until `failover-agent forget`", "only its existence counts";
-        LOCAL_STOPS = "stopped", None, "containers that are kept stopped, if the store was full",
-            "until the container is started, or the store is mounted again", "only its existence counts";
+        LOCAL_STOPS = "stopped", None, "containers that are kept stopped while the store is full, or while a restore runs",
+            "until the container is started, or the store is mounted again", "the container counts as one that should run";
     }
     Store {
         OWNER = "owner.json", Some(FORMAT_VERSION), "owner, epoch and placement",
@@ -153,7 +153,7 @@ table! {
         UNWELL = "unwell.json", None, "the nodes on which a container has failed",
             "until the failure expires", "no node counts as having failed";
         STOPS = "stopped", None, "a file for each container that is kept stopped",
-            "until the container is started", "an interrupted restore is not reported";
+            "until the container is started", "only its existence counts";
         CONSOLE = "console", None, "the containers' console logs",
             "until the container is removed", "`logs` fails";
         VERIFY = "verify.json", None, "the result and the checkpoint of a verify",

@@ -179,6 +179,9 @@ pub struct Backup {
     /// The UUID of the file system on which it was taken.
     #[serde(default)]
     pub store: Option<String>,
+    /// Its static addresses, each with its link.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<String>,
     /// The containers that must be restored before it.
     pub needs: Vec<String>,
     /// The mount entries for which a restore brings no data. They may have passwords in them, so they stay on the node.

@@ -109,6 +109,7 @@ impl Restore {
         }) {
             Ok(mut found) => {
                 self.find_second_instances(hosts, &survey, &mut found)?;
+                self.find_used_addresses(&survey, &mut found);
                 self.add_steps(&mut plan, &survey, (active, facts), found)?;
             }
             Err(error) => {
@@ -340,6 +341,50 @@ impl Restore {
         Ok(())
     }
 
+    /// A container that runs must not be replaced by one whose start would be refused.
+    fn find_used_addresses(&self, survey: &Survey, found: &mut [Restorable]) {
+        let stores = survey.nodes.iter().flat_map(|node| &node.facts);
+        let all =
+            stores.flat_map(|(store, facts)| facts.containers.iter().map(move |it| (store, it)));
+        let running = Vec::from_iter(all.filter(|(_, (_, it))| it.running()));
+        let is_named =
+            |store: &String, name| *store == self.resource && self.containers.contains(name);
+        for Restorable {
+            backup, obstacles, ..
+        } in found
+        {
+            let name = &backup.container;
+            if !running
+                .iter()
+                .any(|(store, (it, _))| *it == name && is_named(store, it))
+            {
+                continue;
+            }
+            for (store, (other, facts)) in running
+                .iter()
+                .filter(|(store, (it, _))| !is_named(store, it))
+            {
+                if let Some(address) = facts
+                    .addresses
+                    .iter()
+                    .find(|it| backup.addresses.contains(it))
+                {
+                    let problem = format!(
+                        "container {other} of {store} has the address of its backup, {address}"
+                    );
+                    let remedy =
+                        "stop one of the two first, or make a copy of it with `failover clone`";
+                    obstacles.push(Finding::error(
+                        Code::ContainerAddress,
+                        name,
+                        problem,
+                        remedy,
+                    ));
+                }
+            }
+        }
+    }
+
     /// What a restore of all containers reports instead of restoring this one.
     fn why_left_out(&self, restorable: &Restorable) -> Option<String> {
         let (resource, name) = (&self.resource, &restorable.backup.container);
@@ -395,17 +440,23 @@ impl Restore {
                 selection: self.select(vec![name.clone()], Some(snapshot.clone())),
             };
             let text = format!("prepare a copy of {snapshot} of container {name}");
+            let discard = Action::call(call::DiscardRestore {
+                resource: resource.clone(),
+                name: name.clone(),
+            });
+            let undo = format!("delete the prepared copy of container {name}");
+            plan.undo(node, "discard-restore", undo, discard);
             plan.call(node, "prepare-restore", text, call);
         }
         for name in &running {
             if can_prepare {
                 let (resource, name) = (resource.clone(), (*name).clone());
-                let text = format!("record that container {name} is being restored");
+                let text = format!("keep container {name} from starting during the restore");
                 plan.call(
                     node,
-                    "await-restore",
+                    "hold-container",
                     text,
-                    call::AwaitRestore { resource, name },
+                    call::HoldContainer { resource, name },
                 );
             }
             let stop = Action::operate(resource, Request::stop_container(name));

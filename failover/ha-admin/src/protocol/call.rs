@@ -193,8 +193,9 @@ calls! {
     FormerStores { resource: String, name: String } -> Vec<String>;
     /// Does the slow part of [`RestoreContainer`], while the container may still run.
     PrepareRestore { resource: String, selection: Selection } -> Vec<String>;
-    /// Keeps a container stopped, and has the status say why.
-    AwaitRestore { resource: String, name: String } -> ();
+    DiscardRestore { resource: String, name: String } -> ();
+    /// Keeps a container stopped until [`FinishContainer`], or until the session ends.
+    HoldContainer { resource: String, name: String } -> ();
     /// Restores the one selected container, and leaves it stopped until [`FinishContainer`].
     RestoreContainer { resource: String, selection: Selection } -> Vec<String>;
     /// The reply has the remarks, and what the result lacks.
@@ -263,6 +264,7 @@ impl Call {
             | Call::InspectContainer(_)
             | Call::Diagnostics(_)
             | Call::FindBackups(_)
+            | Call::DiscardRestore(_)
             | Call::ListContainers(_)
             | Call::CheckLimits(_)
             | Call::InspectMove(_)

@@ -210,10 +210,43 @@ pub(super) fn prepare(local: &Local, resource: &str, selection: Selection) -> Re
     ask(local, &request).map(|prepared: Restored| prepared.notes)
 }
 
-pub(super) fn await_restore(local: &Local, resource: &str, name: &str) -> Result<()> {
-    let node = local.cluster()?.node(resource)?;
-    let marked = node.operation().keep_stopped_for_restore(name);
-    marked.map(drop).context("cannot write to the store")
+pub(super) fn hold(local: &mut Local, resource: String, name: String) -> Result<()> {
+    let hold = local
+        .cluster()?
+        .node(&resource)?
+        .operation()
+        .hold_stopped(&name);
+    let hold = hold.context("cannot keep the container stopped")?;
+    local.holds.insert((resource, name), hold);
+    Ok(())
+}
+
+/// A container that ran before its restore should run after it, even if its start has failed.
+pub(super) fn release(local: &mut Local, resource: &str, name: &str) -> Result<()> {
+    if local
+        .holds
+        .remove(&(resource.to_owned(), name.to_owned()))
+        .is_some()
+    {
+        let allowed = local
+            .cluster()?
+            .node(resource)?
+            .operation()
+            .allow_start(name);
+        allowed.context("cannot write to the store")?;
+    }
+    Ok(())
+}
+
+pub(super) fn discard(local: &Local, resource: &str, name: &str) -> Result<()> {
+    let discarded = local
+        .cluster()?
+        .node(resource)?
+        .operation()
+        .discard_restore(name);
+    discarded
+        .map(drop)
+        .context("cannot delete the prepared copy")
 }
 
 /// Exists after a failed restore of a container that the store lacks.

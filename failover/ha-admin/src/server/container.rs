@@ -173,12 +173,8 @@ pub(super) fn finish(cluster: &Cluster, resource: &str, name: &str) -> Result<Ve
     if !is_plain_name(name) {
         return Err(failed(what));
     }
-    let node = cluster.node(resource)?;
-    // Its start was refused, which the command reports.
-    if node.awaits_restore(name) {
-        node.operation().keep_stopped(name).context(what)?;
-    }
-    let home = Dir::open(node.resource().lxcpath.join(name)).context(what)?;
+    let home =
+        Dir::open(cluster.placement().resource(resource)?.lxcpath.join(name)).context(what)?;
     let marker = home.find(UNFINISHED).context(what)?;
     let lost = marker
         .map(|file| file.read(Limit::STATE.bytes()))

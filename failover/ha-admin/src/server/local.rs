@@ -1,5 +1,6 @@
 //! The state of a session on its node, and access to the node's resources.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -10,6 +11,7 @@ use ha_failover::{
     Cluster, ErrorKind, Event, EventKind, Facts, Finding, Lock, Placement, Request, Result,
     operate, runtime,
 };
+use ha_node::node::containers::Hold;
 use node_ops::program::{self, Ended};
 
 use super::transfer::Transfer;
@@ -24,6 +26,8 @@ pub(crate) struct Local {
     reason: Option<String>,
     lock: Option<Lock>,
     pub(super) transfer: Transfer,
+    /// The containers that this session has stopped for a restore, each with its store.
+    pub(super) holds: BTreeMap<(String, String), Hold>,
 }
 
 /// Repeats `attempt` for up to a minute while another process holds a lock.
@@ -51,6 +55,7 @@ impl Local {
             reason: reason.map(str::to_owned),
             lock: None,
             transfer: Transfer::default(),
+            holds: BTreeMap::new(),
         })
     }
 

@@ -24,9 +24,9 @@ use super::{Obstacle, Paths, Pool, Progress, Scope, Stage};
 use crate::catalogue::entries;
 use crate::error::{At, Result, ensure, error};
 use crate::lineage;
-use crate::named::record;
+use crate::named::{self, record};
 use crate::removal::DEPARTED;
-use crate::staging::{RETIRED, unstartable_config};
+use crate::staging::{RETIRED, discard_restore, unstartable_config};
 
 /// In the pool: the configuration that the original had before it was retired.
 const FORMER_CONFIG: &str = "config";
@@ -132,6 +132,9 @@ impl Departure {
     pub fn begin(&self, to: &str, should_run: bool) -> Result<()> {
         let pool = self.pool()?;
         self.require_stage(&[Stage::AtSource])?;
+        // The plan of an interrupted restore would stay behind.
+        discard_restore(&self.0.lxcpath, &self.0.container)?;
+        named::NamedSnapshot::trim_all(&self.0.snapshots, &self.0.container)?;
         let progress = Progress {
             stage: Stage::AtSource,
             to: to.to_owned(),

@@ -15,8 +15,8 @@ use super::wire::{BackupSnapshot, Message, Tree, broken};
 use crate::catalogue::{State, components, entries, read_config};
 use crate::error::{Context, Result, ensure, error};
 use crate::layers::Layers;
-use crate::manifest::{FileFlags, MountSource, Nested};
-use crate::mounted::{Holder, holder_of};
+use crate::manifest::{FileFlags, Nested};
+use crate::mounted::{holder_of, strip};
 use crate::pieces::write_pieces;
 use crate::survey::Surveys;
 
@@ -114,7 +114,7 @@ impl<'a> Export<'a> {
     pub(super) fn tree(&mut self, dir: &Dir) -> Result<(Tree, Bytes)> {
         let (subvolume, within, below) = subvolumes_below(dir)?;
         let (quotas, mut tree) = (Quotas::read(dir)?, Tree::default());
-        let top = self.snapshot(subvolume, within, &quotas)?;
+        let top = self.snapshot(&subvolume, within, &quotas)?;
         self.add_part(&mut tree, &top, (within, Path::new("")))?;
         for Listed { path, info, .. } in below {
             let original = match Subvolume::open_by_id(dir, info.id) {
@@ -128,7 +128,7 @@ impl<'a> Export<'a> {
                 read_only: info.access == Access::ReadOnly,
                 quota: quotas.of(info.id),
             });
-            let snapshot = self.snapshot(original, Path::new(""), &quotas)?;
+            let snapshot = self.snapshot(&original, Path::new(""), &quotas)?;
             self.add_part(&mut tree, &snapshot, (Path::new(""), &path))?;
         }
         Ok((tree, Bytes::of(within)))
@@ -166,7 +166,7 @@ impl<'a> Export<'a> {
     }
 
     /// Returns the name of a snapshot in the pool that has the present content of `original` below `within`.
-    fn snapshot(&self, original: Subvolume, within: &Path, quotas: &Quotas) -> Result<String> {
+    fn snapshot(&self, original: &Subvolume, within: &Path, quotas: &Quotas) -> Result<String> {
         let info = original.info()?;
         let name = format!("{}-{}", info.id, info.ctransid);
         if self.pool.find(&name)?.is_some() {
@@ -178,14 +178,7 @@ impl<'a> Export<'a> {
             snapshot = self.extract(within)?;
         } else if within != Path::new("") {
             quotas.of(info.id).lift(&snapshot)?;
-            let holder = Holder {
-                subvolume: original,
-                sources: vec![MountSource {
-                    within: Bytes::of(within),
-                    ..MountSource::default()
-                }],
-            };
-            holder.strip(&self.pool.dir(INCOMPLETE)?)?;
+            strip(&self.pool.dir(INCOMPLETE)?, &[within])?;
         }
         snapshot.make_read_only()?;
         self.pool.rename(INCOMPLETE, &name)?;

@@ -8,17 +8,18 @@ use btrfs_ops::{Subvolume, filesystem_info};
 use confined_fs::{Attributes, Dir, Flags, Inode, Loss, copy_content};
 use ha_container::import::Import;
 use ha_container::subvolumes::{as_subvolume, remove_tree};
-use ha_container::users::{Neighbours, Owner};
+use ha_container::users::{Neighbours, Owner, host_processes};
 use ha_container::{Budget, Bytes};
 use node_ops::paths::resolve;
 
 use super::rollback::Present;
 use super::seal::{Tree, seal};
-use super::swaps::{Former, Swaps};
+use super::swaps::Former;
 use crate::error::{At, Result, error};
 use crate::manifest::{Manifest, MountSource, Mounted, elsewhere};
 use crate::mounted::file_system_of;
 use crate::note::RestoreNote;
+use crate::staging::Plan;
 
 /// The name in the container's directory under which a part is received.
 pub(super) fn tree_name(mounted: &Mounted) -> String {
@@ -34,11 +35,11 @@ pub(super) struct MountedRestore<'a> {
     pub(super) replaces: bool,
     /// The container that is rolled back.
     pub(super) present: Option<&'a Present>,
-    /// The copies that wait beside their original paths.
-    pub(super) swaps: &'a mut Swaps,
+    /// Gets the copies that wait beside their original paths.
+    pub(super) plan: &'a mut Plan,
 }
 
-enum Destination {
+pub(crate) enum Destination {
     /// The container's directory.
     Home,
     /// Its original path.
@@ -119,7 +120,10 @@ impl MountedRestore<'_> {
                         };
                         let place = (&dir, real.file_name().unwrap_or_default());
                         let copy = |spare: &Path| copy(&data, &dir, spare);
-                        lost.extend(self.swaps.prepare(place, former, copy)?);
+                        lost.extend(self.plan.swaps.prepare(place, former, copy)?);
+                        if Inode::without_links(real).is_ok() {
+                            self.plan.replaced_data.push(source.real.clone());
+                        }
                         put_back.push(path.to_owned());
                     }
                     Destination::Blocked(user) => lost.push(Loss::new(
@@ -175,9 +179,13 @@ impl MountedRestore<'_> {
         if Inode::without_links(real).is_err() {
             return Ok(Destination::Original);
         }
-        if source.read_only && self.present.is_some() {
+        // Otherwise the rollback that undoes this one would leave the data as it is.
+        if self
+            .present
+            .is_some_and(|it| source.read_only || it.only_reads(real))
+        {
             return Ok(Destination::Shared(
-                "the container only reads it".to_owned(),
+                "the container only reads it, or did then".to_owned(),
             ));
         }
         if let Some(owner) = &source.owner {
@@ -185,20 +193,37 @@ impl MountedRestore<'_> {
                 "it belongs to container {owner}"
             )));
         }
-        let neighbours = Neighbours::read(place, place.parent());
-        if let Some((name, ..)) =
-            (neighbours.paths()).find(|(_, used, path)| used.is_mount() && real.starts_with(path))
-        {
-            return Ok(Destination::Shared(format!(
-                "container {name} mounts it too"
-            )));
-        }
-        Ok(match neighbours.users(real, real, Owner::MayRun)?.first() {
-            Some(user) => Destination::Blocked(user.to_string()),
+        Ok(match other_user(place, real)? {
+            Some(destination) => destination,
             None if self.replaces => Destination::Original,
             None => Destination::Home,
         })
     }
+}
+
+/// Who keeps the container in the directory `home` from replacing the data at the path `real`.
+pub(crate) fn other_user(home: &Path, real: &Path) -> Result<Option<Destination>> {
+    let neighbours = Neighbours::around(home);
+    let mut paths = neighbours.paths();
+    if let Some((name, ..)) =
+        paths.find(|(_, used, path)| used.is_mount() && real.starts_with(path))
+    {
+        return Ok(Some(Destination::Shared(format!(
+            "container {name} mounts it too"
+        ))));
+    }
+    let mut users = neighbours.users(real, real, Owner::MayRun)?;
+    let table = node_ops::mounts::table()?;
+    let above = table
+        .iter()
+        .map(|mount| &mount.mount_point)
+        .filter(|it| real.starts_with(it));
+    if let Some(store) = above.max_by_key(|it| it.components().count()) {
+        users.extend(host_processes(store, &[real.to_owned()])?);
+    }
+    Ok(users
+        .first()
+        .map(|user| Destination::Blocked(user.to_string())))
 }
 
 /// Opens the directory above the data's original path. Missing ones get the attributes that they have in `saved`.

@@ -95,7 +95,7 @@ impl RestorePoint {
 
 /// Refuses to change the data of another container. `place` is where the host has the path `inside`.
 fn require_own(usage: &Usage, inside: &Path, place: &Path) -> Result<()> {
-    let neighbours = Neighbours::read(usage.home(), usage.home().parent());
+    let neighbours = Neighbours::around(usage.home());
     let is_read_only = covering(usage, inside).is_some_and(|(mount, _)| {
         mount
             .host_paths()
@@ -181,7 +181,7 @@ fn host_path(usage: &Usage, inside: &Path) -> Result<PathBuf> {
             (source, below)
         }
     };
-    let neighbours = Neighbours::read(usage.home(), usage.home().parent());
+    let neighbours = Neighbours::around(usage.home());
     let base = resolve_trusted(usage, &neighbours, &base)?;
     Ok(base.components().chain(below.components()).collect())
 }

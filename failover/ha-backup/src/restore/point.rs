@@ -96,6 +96,8 @@ pub struct Description {
     pub needs: Vec<String>,
     /// The mount entries for which a restore brings no data, such as those of the host's directories.
     pub host_mounts: Vec<ha_container::MountEntry>,
+    /// The MAC and IP addresses that its configuration fixes, each with its link.
+    pub addresses: Vec<String>,
     pub(crate) mounts: Vec<PathBuf>,
 }
 
@@ -151,6 +153,10 @@ impl RestorePoint {
         let sources = || self.manifest.mount_sources();
         Description {
             host_mounts: self.manifest.host_mounts(&self.config),
+            addresses: self
+                .usage_at(self.manifest.home.path())
+                .0
+                .static_addresses(),
             container: self.container.clone(),
             snapshot: self.name.clone(),
             store: self.manifest.filesystem,

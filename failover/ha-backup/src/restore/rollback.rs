@@ -22,7 +22,7 @@ use crate::error::{Result, ensure, error};
 use crate::event::Observer;
 use crate::freeze::NOT_ONE_MOMENT;
 use crate::lineage;
-use crate::manifest::Manifest;
+use crate::manifest::{Manifest, MountSource};
 use crate::note::RestoreNote;
 use crate::staging::Plan;
 
@@ -92,7 +92,7 @@ pub(super) struct Present {
     neighbours: Neighbours,
     rootfs: PathBuf,
     /// The mounted data that a snapshot of it includes.
-    saved: Vec<PathBuf>,
+    saved: Vec<MountSource>,
 }
 
 impl Present {
@@ -120,10 +120,7 @@ impl Present {
                     "{container}: the root file system is not a Btrfs subvolume"
                 )
             })?;
-        let (rootfs, neighbours) = (
-            resolve(&rootfs.path),
-            Neighbours::read(place, place.parent()),
-        );
+        let (rootfs, neighbours) = (resolve(&rootfs.path), Neighbours::around(place));
         let root = Subvolume::open(&rootfs)?;
         let (_, holders) = Manifest::collect(&usage, &neighbours, &rootfs, &root, &point.dir())?;
         let sources = holders.iter().flat_map(|it| &it.sources);
@@ -145,7 +142,7 @@ impl Present {
         let unchanged = manifest.omitted.extract_if(.., |it| it != NOT_ONE_MOMENT);
         notes.extend(unchanged.map(RestoreNote::NotInSnapshot));
         Ok(Self {
-            saved: sources.map(|it| it.real.path().to_owned()).collect(),
+            saved: sources.cloned().collect(),
             place: place.to_owned(),
             config,
             usage,
@@ -160,7 +157,11 @@ impl Present {
     }
 
     pub(super) fn has_saved(&self, path: &Path) -> bool {
-        self.saved.iter().any(|saved| path.starts_with(saved))
+        self.saved.iter().any(|it| path.starts_with(it.real.path()))
+    }
+
+    pub(super) fn only_reads(&self, path: &Path) -> bool {
+        (self.saved.iter()).any(|it| it.read_only && path.starts_with(it.real.path()))
     }
 
     /// Adds the root file system in the directory `staged`, the configuration and the files that it names to the plan.
@@ -229,6 +230,8 @@ impl Present {
             let place = (&dir, path.file_name().unwrap_or_default());
             plan.swaps.prepare(place, Former::Deleted, write)?;
         }
+        // The configuration goes first, so that the checks of a start see the new one from then on.
+        plan.swaps.reverse();
         Ok(lost)
     }
 }

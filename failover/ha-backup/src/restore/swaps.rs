@@ -4,12 +4,13 @@
 //! process can tell which exchanges an interrupted one has made, and make the others.
 
 use std::ffi::{OsStr, OsString};
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use bounded_read::Limit;
 use btrfs_ops::SubvolId;
 use confined_fs::{Dir, Inode};
 use ha_container::Bytes;
@@ -26,6 +27,9 @@ use crate::event::{Event, Observer};
 use crate::layout::snapshot_name;
 use crate::note::RestoreNote;
 use crate::staging::make_unstartable;
+
+/// The start of the name of a file that has the path of a copy.
+const COPY: &str = ".copy.";
 
 /// What becomes of the former content of a place.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,7 +113,13 @@ impl Swap {
 
 /// The exchanges of one restore.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Swaps(Vec<Swap>);
+#[serde(transparent)]
+pub(crate) struct Swaps {
+    all: Vec<Swap>,
+    /// Gets a file with the path of each copy before that is made, for the case that the list is never stored.
+    #[serde(skip)]
+    pub(crate) staging: Option<Dir>,
+}
 
 impl Swaps {
     /// Has `copy` create the new content of `name` under another name in `dir`, whose path must have no links. If it
@@ -122,6 +132,13 @@ impl Swaps {
     ) -> Result<T> {
         let spare = OsString::from_iter([".".as_ref(), stem(name), WAITING.as_ref()]);
         remove_tree(dir, &spare)?;
+        if let Some(staging) = &self.staging {
+            let (note, path) = (format!("{COPY}{}", self.all.len()), dir.path().join(&spare));
+            let written = staging
+                .create_file(note)?
+                .write_all(path.as_os_str().as_bytes());
+            written.at(staging.path())?;
+        }
         let copied = copy(spare.as_ref()).inspect_err(|_| drop(remove_tree(dir, &spare)))?;
         self.add(&dir.path().join(name), &dir.path().join(spare), former)?;
         Ok(copied)
@@ -135,7 +152,7 @@ impl Swaps {
 
     fn add(&mut self, place: &Path, spare: &Path, former: Former) -> Result<()> {
         let (place, spare) = (Bytes::of(place), Bytes::of(spare));
-        self.0.push(Swap {
+        self.all.push(Swap {
             new: identity(&spare)?,
             old: identity(&place)?,
             place,
@@ -147,26 +164,37 @@ impl Swaps {
 
     /// Whether all copies still wait, and no place has got other content.
     pub(crate) fn are_current(&self) -> bool {
-        self.0.iter().all(|swap| {
+        self.all.iter().all(|swap| {
             identity(&swap.place).is_ok_and(|it| it == swap.old)
                 && identity(&swap.spare).is_ok_and(|it| it == swap.new)
         })
     }
 
+    /// Whether any exchange was made.
+    pub(crate) fn have_begun(&self) -> Result<bool> {
+        self.any(Swap::is_made)
+    }
+
     /// Whether some exchanges were made, and others were not.
     pub(crate) fn are_interrupted(&self) -> Result<bool> {
-        let (mut made, mut pending) = (false, false);
-        for swap in &self.0 {
-            made |= swap.is_made()?;
-            pending |= swap.is_pending()?;
-        }
-        Ok(made && pending)
+        Ok(self.have_begun()? && self.any(Swap::is_pending)?)
+    }
+
+    fn any(&self, test: fn(&Swap) -> Result<bool>) -> Result<bool> {
+        self.all
+            .iter()
+            .try_fold(false, |found, swap| Ok(found || test(swap)?))
+    }
+
+    /// Has the last exchange made first.
+    pub(super) fn reverse(&mut self) {
+        self.all.reverse();
     }
 
     /// Makes the exchanges that are pending. After a failure, it takes those back.
     pub(crate) fn make(&self, observer: &mut dyn Observer) -> Result<()> {
         let mut made = Vec::new();
-        let outcome = self.0.iter().try_for_each(|swap| {
+        let outcome = self.all.iter().try_for_each(|swap| {
             if swap.is_pending()? {
                 swap.toggle()?;
                 made.push(swap);
@@ -185,7 +213,7 @@ impl Swaps {
     /// Gives what was replaced, and is to be kept, its final name.
     pub(crate) fn keep_former(&self) -> Result<Vec<RestoreNote>> {
         let mut kept = Vec::new();
-        for swap in self.0.iter().filter(|swap| swap.old.is_some()) {
+        for swap in self.all.iter().filter(|swap| swap.old.is_some()) {
             let spare = identity(&swap.spare)?;
             // Another restore may have put its own copy there.
             if spare.is_some_and(|it| !swap.can_delete(it)) && swap.is_made()? {
@@ -217,7 +245,7 @@ impl Swaps {
 
     /// Deletes the unused copies, and the former content that a snapshot has.
     pub(crate) fn delete_spares(&self) -> Result<()> {
-        for swap in &self.0 {
+        for swap in &self.all {
             if identity(&swap.spare)?.is_some_and(|it| swap.can_delete(it)) {
                 let (dir, name) = open_parent(swap.spare.path())?;
                 remove_tree(&dir, name)?;
@@ -225,6 +253,24 @@ impl Swaps {
         }
         Ok(())
     }
+}
+
+/// Deletes the copies of a restore that was killed before it had stored its list.
+pub(crate) fn delete_unlisted(staging: &Dir) -> Result<()> {
+    let notes = staging.names()?.into_iter();
+    for note in notes.filter(|name| name.as_bytes().starts_with(COPY.as_bytes())) {
+        let path = Bytes(
+            staging
+                .inode(note)?
+                .read(Limit::STATE.bytes())?
+                .unwrap_or_default(),
+        );
+        if path.0.ends_with(WAITING.as_bytes()) && identity(&path)?.is_some() {
+            let (dir, name) = open_parent(path.path())?;
+            remove_tree(&dir, name)?;
+        }
+    }
+    Ok(())
 }
 
 /// The start of a name, which leaves room for a suffix within the 255 bytes of a file name.

@@ -16,7 +16,7 @@ use crate::event::{Event, Observer};
 use crate::freeze::{FreezeLock, Freezer, HookResult, NOT_ONE_MOMENT};
 use crate::layout::{part_name, remove_unused_config, write_config};
 use crate::manifest::Manifest;
-use crate::mounted::Holder;
+use crate::mounted::{Holder, trim};
 use crate::parts::Parts;
 
 /// A container that is ready for its snapshot.
@@ -31,6 +31,7 @@ pub(super) struct Source {
     /// Without the parts.
     pub(super) manifest: Manifest,
     pub(super) quiescence: Quiescence,
+    pub(super) defers_trim: bool,
     pub(super) container: Container,
 }
 
@@ -278,7 +279,10 @@ impl<'a> Taking<'a> {
     fn finish(&mut self, root: &Subvolume) -> Result<ContainerSnapshot> {
         let (source, taken) = (self.source, self.parts_taken.take());
         taken.unwrap_or_else(|| Err(error!(Io, "cannot start a thread")))?;
-        self.parts.finish(&self.manifest)?;
+        self.parts.delete_unused(&self.manifest)?;
+        if !source.defers_trim {
+            trim(&source.directory, self.name, &self.manifest)?;
+        }
         let has_parts = !self.manifest.nested.is_empty() || !self.manifest.mounted.is_empty();
         if has_parts && self.not_frozen.is_some() {
             self.manifest.omitted.push(NOT_ONE_MOMENT.to_owned());

@@ -12,6 +12,7 @@ pub struct SnapshotOptions {
     pub(super) freeze_timeout: Duration,
     pub(super) timeout: Duration,
     pub(super) thaw_helper: Vec<OsString>,
+    pub(super) defers_trim: bool,
     pub(super) annotations: BTreeMap<String, String>,
 }
 
@@ -22,6 +23,7 @@ impl Default for SnapshotOptions {
             freeze_timeout: crate::freeze::FREEZE_TIMEOUT,
             timeout: Duration::from_secs(30),
             thaw_helper: Vec::new(),
+            defers_trim: false,
             annotations: BTreeMap::new(),
         }
     }
@@ -40,6 +42,14 @@ impl SnapshotOptions {
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.freeze_timeout = timeout;
         self.timeout = timeout;
+        self
+    }
+
+    /// Leaves the files around the mounted data in a named snapshot until [`trim_all`](crate::NamedSnapshot::trim_all)
+    /// deletes them, which takes long if they are many.
+    #[doc(hidden)]
+    pub fn defer_trim(mut self, defers: bool) -> Self {
+        self.defers_trim = defers;
         self
     }
 

@@ -476,6 +476,9 @@ actions! {
         container: String,
         /// The snapshot's name.
         name: String,
+        /// Leaves the slow removal of others' files from the snapshot to [`Action::CleanUpRollback`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        defers_trim: bool,
     } = "snapshot" ["taken", "recorded"]: "take snapshot {name} of container {container}";
 
     /// Create a new container from a snapshot.

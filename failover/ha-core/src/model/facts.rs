@@ -289,9 +289,9 @@ pub struct ContainerFacts {
     /// Whether an operator has stopped it until further notice.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub kept_stopped: bool,
-    /// Whether a restore has stopped it, and has not ended.
+    /// Whether a restore or rollback has exchanged only some of its files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub awaits_restore: bool,
+    pub half_restored: bool,
     /// The MAC and IP addresses that its configuration fixes, each with its link. The facts for a move of the store may lack them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<String>,
@@ -311,7 +311,7 @@ impl ContainerFacts {
             bridges: Vec::new(),
             init_pid: None,
             kept_stopped: false,
-            awaits_restore: false,
+            half_restored: false,
             addresses: Vec::new(),
             interface_faults: Vec::new(),
         }

@@ -128,13 +128,12 @@ impl<'a> Planner<'a> {
         let unused_name =
             candidate_names.find(|name| self.find_snapshot(container, name).is_none());
         let restarts_container = !self.is_kept_stopped(container);
-        self.add_step(
-            Action::PrepareRollback {
-                container: container.to_owned(),
-                name: name.to_owned(),
-            },
-            COPY_DEADLINE,
-        );
+        let prepare = Action::PrepareRollback {
+            container: container.to_owned(),
+            name: name.to_owned(),
+        };
+        self.add_rollback(0, &prepare);
+        self.add_step(prepare, COPY_DEADLINE);
         let first_step_of_outage = self.steps.len();
         if restarts_container && !self.container_is_running(container) {
             self.add_rollback(
@@ -145,7 +144,7 @@ impl<'a> Planner<'a> {
             );
         }
         self.add_container_stop(spec);
-        self.plan_snapshot(container, &unused_name.unwrap_or_default());
+        self.plan_snapshot(container, &unused_name.unwrap_or_default(), true);
         self.mark_irreversible(Irreversible::StepsDone);
         self.add_step(
             Action::RollBack {

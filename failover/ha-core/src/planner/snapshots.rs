@@ -94,7 +94,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    pub(super) fn plan_snapshot(&mut self, container: &str, name: &str) {
+    pub(super) fn plan_snapshot(&mut self, container: &str, name: &str, defers_trim: bool) {
         self.check_name_is_valid(name);
         if !self.require_mounted_store() {
             return;
@@ -125,6 +125,7 @@ impl<'a> Planner<'a> {
             Action::Snapshot {
                 container: container.to_owned(),
                 name: name.to_owned(),
+                defers_trim,
             },
             COPY_DEADLINE,
         );

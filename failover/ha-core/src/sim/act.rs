@@ -302,6 +302,7 @@ impl Model {
             Action::Snapshot {
                 container,
                 name: snapshot,
+                ..
             } => {
                 let kept = (container.clone(), snapshot.clone());
                 return self.in_store(name, |data| {

@@ -24,9 +24,10 @@ struct PeerStatus {
     facts: Facts,
 }
 
-pub(super) fn peer_facts(cluster: &Cluster, resource: &Resource) -> Vec<Facts> {
-    let answers = cluster.query_peers([resource], |mut peer| {
-        peer.statuses(Some(&resource.name), false, REPLY_TIMEOUT)
+pub(super) fn peer_facts(cluster: &Cluster, resources: &[&Resource]) -> Vec<Facts> {
+    let only = resources.first().filter(|_| resources.len() == 1);
+    let answers = cluster.query_peers(resources.iter().copied(), |mut peer| {
+        peer.statuses(only.map(|it| it.name.as_str()), false, REPLY_TIMEOUT)
     });
     let statuses = answers.into_values().flatten().flatten();
     statuses
@@ -112,7 +113,7 @@ pub(super) fn disks_too_small(
     if new.is_empty() || !matches!(request, Request::Prepare | Request::Up | Request::Boot) {
         return Vec::new();
     }
-    let peers: Vec<_> = peer_facts(cluster, resource)
+    let peers: Vec<_> = peer_facts(cluster, &[resource])
         .into_iter()
         .filter_map(|facts| facts.drbd)
         .collect();

@@ -12,7 +12,6 @@ use lxc_rs::{Container, LxcPath, State};
 use super::quoting::quoted;
 use ha_core::duration;
 use ha_core::placement::{Address, listed};
-use ha_node::node::containers::static_addresses;
 use ha_node::node::holders::age;
 
 /// The cgroup limits that are commonly set on a running container, with their defaults.
@@ -89,7 +88,7 @@ impl Containers {
             )
         }));
         let addresses = Vec::from_iter(self.0.iter().map(|it| {
-            let addresses = it.usage.as_ref().map(static_addresses);
+            let addresses = it.usage.as_ref().map(ha_container::Usage::static_addresses);
             (&it.name, addresses.unwrap_or_default())
         }));
         for address in BTreeSet::from_iter(addresses.iter().flat_map(|(_, its)| its)) {

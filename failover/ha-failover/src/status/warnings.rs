@@ -77,11 +77,11 @@ pub(super) fn warnings(
             ),
         );
     }
-    for (container, _) in facts.containers.iter().filter(|(_, it)| it.awaits_restore) {
+    for (container, _) in facts.containers.iter().filter(|(_, it)| it.half_restored) {
         add(
             Code::OperationOpen,
             advice!(
-                "container {container} is kept stopped for a restore; if that no longer runs, repeat it, or run {}",
+                "the restore or rollback of container {container} was interrupted; repeat it, or complete it with {}",
                 Run::StartContainer.of(name).with(container).on(node)
             ),
         );

@@ -138,7 +138,7 @@ impl Operation<'_> {
             Action::PrepareRollback {
                 container, name, ..
             } => self.prepare_rollback(container, name),
-            Action::CleanUpRollback { container, .. } => self.clean_up_rollback(container),
+            Action::CleanUpRollback { container, .. } => self.discard_restore(container),
             Action::DeleteContainer { name, .. } => self.delete_container(name),
             Action::StartContainer { name, .. }
             | Action::AwaitReady { name, .. }
@@ -156,8 +156,11 @@ impl Operation<'_> {
             Action::StopContainer { name, .. } => self.stop_container(name, deadline),
             Action::VerifyGone { name, .. } => self.verify_gone(name, deadline),
             Action::Snapshot {
-                container, name, ..
-            } => self.take_snapshot(container, name),
+                container,
+                name,
+                defers_trim,
+                ..
+            } => self.take_snapshot(container, name, *defers_trim),
             Action::RestoreSnapshot {
                 container,
                 name,

@@ -37,6 +37,7 @@ pub use console::console_logs;
 pub use create::NewContainer;
 pub use delete::delete_tree;
 pub use health::Trouble;
+pub use stopped::Hold;
 
 /// A process loads liblxc within this; on a machine that is busier it is not waited for.
 const LOADS: Duration = Duration::from_secs(2);
@@ -55,7 +56,6 @@ impl Node {
                 }
                 Some(Ok(lxcpath)) => ContainerFacts {
                     kept_stopped: self.kept_stopped(&spec.name),
-                    awaits_restore: self.awaits_restore(&spec.name),
                     ..one(&self.resource.mount, lxcpath, spec)
                 },
             };
@@ -70,7 +70,9 @@ impl Node {
                 let Ok(usage) = Usage::read(&self.resource.lxcpath.join(name)) else {
                     continue;
                 };
-                facts.addresses = static_addresses(&usage);
+                facts.half_restored =
+                    !facts.running() && ha_backup::is_half_restored(&self.resource.lxcpath, name);
+                facts.addresses = usage.static_addresses();
                 let layers = usage.rootfs().into_iter().flat_map(|it| it.layers());
                 let mut layers = Vec::from_iter(layers.map(node_ops::paths::resolve));
                 let own = layers.pop();
@@ -265,7 +267,6 @@ impl Operation<'_> {
     }
 
     pub(super) fn start_container(&self, name: &str, deadline: Duration) -> Performed {
-        self.node.ensure_mounted()?;
         let completed = self
             .records
             .tidy(|| ha_backup::complete_restore(&self.resource.lxcpath, name))?;
@@ -402,23 +403,6 @@ impl Operation<'_> {
             .map_err(|e| refused(&e))?;
         Ok(Done::now())
     }
-}
-
-/// The MAC and IP addresses that a configuration fixes, such as `10.1.0.20 on br0`.
-#[must_use]
-pub fn static_addresses(usage: &Usage) -> Vec<String> {
-    let fixed = usage.networks().filter_map(|(number, part, value)| {
-        let item = |part| usage.value(&format!("lxc.net.{number}.{part}"))?.to_str();
-        let address = value.to_str()?.split(['/', ' ']).next()?.to_lowercase();
-        // liblxc replaces each `x` at random.
-        let is_fixed =
-            matches!(part, "hwaddr" | "ipv4.address" | "ipv6.address") && !address.contains('x');
-        let vlan = item("veth.vlan.id").or_else(|| item("vlan.id"));
-        let vlan = vlan.map(|id| format!(" in VLAN {id}")).unwrap_or_default();
-        let link = item("link").filter(|_| is_fixed)?;
-        Some(format!("{address} on {link}{vlan}"))
-    });
-    fixed.collect()
 }
 
 fn one(store: &Path, lxcpath: &LxcPath, spec: &ContainerSpec) -> ContainerFacts {

@@ -134,11 +134,18 @@ impl Node {
 }
 
 impl Operation<'_> {
-    pub(super) fn take_snapshot(&self, container: &str, name: &str) -> Performed {
+    pub(super) fn take_snapshot(
+        &self,
+        container: &str,
+        name: &str,
+        defers_trim: bool,
+    ) -> Performed {
         self.node.ensure_mounted()?;
         let (named, lxcpath) = (self.node.named(container, name), &self.resource.lxcpath);
         let epoch = self.records.state.ledger().map_err(|e| error(&e))?.epoch;
-        let options = SnapshotOptions::default().thaw_helper(self.node.thaw_helper());
+        let options = SnapshotOptions::default()
+            .thaw_helper(self.node.thaw_helper())
+            .defer_trim(defers_trim);
         let report = self.change("taken", || named.take(lxcpath, &options, &mut ()))?;
         let report = report.map_err(|e| match e.kind() {
             ha_backup::ErrorKind::NotBtrfs => in_store(e).remedy(format!(
@@ -200,9 +207,17 @@ impl Operation<'_> {
         Ok(result(report.remarks(), &report.omitted))
     }
 
-    pub(super) fn clean_up_rollback(&self, container: &str) -> Performed {
+    /// Deletes the working files of a container's restore or rollback, unless that still runs.
+    ///
+    /// # Errors
+    ///
+    /// If the store is not mounted, or something remains.
+    pub fn discard_restore(&self, container: &str) -> std::result::Result<Done, Failure> {
         self.node.ensure_mounted()?;
-        let discard = || ha_backup::discard_restore(&self.resource.lxcpath, container);
+        let discard = || {
+            ha_backup::discard_restore(&self.resource.lxcpath, container)?;
+            NamedSnapshot::trim_all(&self.node.snapshot_dir(container), container)
+        };
         self.change("deleted", discard)?.map_err(in_store)?;
         Ok(Done::now())
     }

@@ -3,15 +3,13 @@
 use std::path::Path;
 
 use ha_container::Usage;
-use ha_container::users::{Neighbours, Owner, User, host_processes};
+use ha_container::users::{HOST_LXCPATH, Neighbours, Owner, User, host_processes};
 
 use super::Node;
 use super::step::{Performed, failed};
 use ha_core::error::chain;
 use ha_core::model::request::Request;
 
-/// The lxcpath of containers that run outside the stores.
-const HOST_LXCPATH: &str = "/var/lib/lxc";
 /// Holds a container's directory, under its name, while it is being deleted.
 pub(super) const DELETING: &str = ".deleting";
 

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use nix::fcntl::{Flock, FlockArg};
 use node_ops::files;
 
 use crate::node::Node;
@@ -16,26 +17,25 @@ use ha_core::model::records::ledger::STORE_DIR;
 use ha_core::placement::is_plain_name;
 use ha_core::stored;
 
-/// The content of the marker of a container that a restore has stopped. Other markers are empty.
-const FOR_RESTORE: &[u8] = b"restore\n";
+/// The content of a local marker that counts only while it is locked. Other markers are empty.
+const HELD: &[u8] = b"held\n";
+
+/// Keeps a container stopped until it is started, this is dropped, or its process dies.
+#[derive(Debug)]
+pub struct Hold {
+    _lock: Flock<File>,
+}
 
 impl Node {
-    /// Whether a container was [stopped for a restore](Operation::keep_stopped_for_restore), and not started since.
-    #[must_use]
-    pub fn awaits_restore(&self, container: &str) -> bool {
-        let marker = bounded_read::read(
-            self.stop_markers().join(container),
-            bounded_read::Limit::STATE,
-        );
-        marker.is_ok_and(|text| text == FOR_RESTORE)
-    }
-
     /// Whether a container must stay stopped. Reads the store, so it can block while I/O is suspended.
     #[must_use]
     pub fn kept_stopped(&self, container: &str) -> bool {
-        [self.stop_markers(), self.records.local_stop_markers()]
-            .iter()
-            .any(|dir| dir.join(container).exists())
+        let local = self.records.local_stop_markers().join(container);
+        let counts = |marker: File| {
+            marker.metadata().is_ok_and(|it| it.len() == 0)
+                || Flock::lock(marker, FlockArg::LockSharedNonblock).is_err()
+        };
+        self.stop_markers().join(container).exists() || File::open(local).is_ok_and(counts)
     }
 
     fn stop_markers(&self) -> PathBuf {
@@ -62,28 +62,11 @@ impl Operation<'_> {
     ///
     /// If the name is invalid, or the store is not mounted or not writable.
     pub fn keep_stopped(&self, container: &str) -> Result<Done, Failure> {
-        self.write_stop_marker(container, b"")
-    }
-
-    /// Like [`keep_stopped`](Self::keep_stopped), but the status is degraded until that is called, or the container starts.
-    ///
-    /// # Errors
-    ///
-    /// The same.
-    pub fn keep_stopped_for_restore(&self, container: &str) -> Result<Done, Failure> {
-        self.write_stop_marker(container, FOR_RESTORE)
-    }
-
-    fn write_stop_marker(&self, container: &str, content: &[u8]) -> Performed {
-        if !is_plain_name(container) {
-            return Err(failed(format!(
-                "`{container}` is not a valid container name"
-            )));
-        }
+        require_plain(container)?;
         self.node.ensure_mounted()?;
         let mark = |dir: PathBuf| {
             files::make_dirs(&dir, files::PRIVATE_DIR)
-                .and_then(|()| files::replace(&dir.join(container), content))
+                .and_then(|()| files::replace(&dir.join(container), b""))
         };
         let is_full = |marked: &node_ops::Result<()>| {
             marked
@@ -111,7 +94,33 @@ impl Operation<'_> {
         marked.map(|()| Done::now()).map_err(|e| host(&e))
     }
 
-    pub(in crate::node) fn allow_start(&self, container: &str) -> Performed {
+    /// Like [`keep_stopped`](Self::keep_stopped), for work that must not leave the container down if it is killed.
+    ///
+    /// # Errors
+    ///
+    /// If the name is invalid, or the state directory is not writable.
+    pub fn hold_stopped(&self, container: &str) -> Result<Hold, Failure> {
+        require_plain(container)?;
+        let marker = self.records.local_stop_markers().join(container);
+        let create = || {
+            files::make_dirs(&self.records.local_stop_markers(), files::PRIVATE_DIR)
+                .and_then(|()| files::replace(&marker, HELD))
+                .and_then(|()| files::open(&marker))
+        };
+        let file = self.records.tidy(create)?.map_err(|e| host(&e))?;
+        match Flock::lock(file, FlockArg::LockExclusive) {
+            Ok(lock) => Ok(Hold { _lock: lock }),
+            Err((_, errno)) => Err(failed(format!("cannot lock {}: {errno}", marker.display()))),
+        }
+    }
+
+    /// Records that a container should run. It is not started by this.
+    ///
+    /// # Errors
+    ///
+    /// If the name is invalid, or the store is not mounted or not writable.
+    pub fn allow_start(&self, container: &str) -> Result<Done, Failure> {
+        require_plain(container)?;
         self.node.ensure_mounted()?;
         let dir = self.node.stop_markers();
         let marker = dir.join(container);
@@ -125,4 +134,13 @@ impl Operation<'_> {
             Err(e) => Err(failed(format!("cannot remove {}: {e}", marker.display()))),
         }
     }
+}
+
+fn require_plain(container: &str) -> Performed<()> {
+    if !is_plain_name(container) {
+        return Err(failed(format!(
+            "`{container}` is not a valid container name"
+        )));
+    }
+    Ok(())
 }

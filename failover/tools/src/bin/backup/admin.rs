@@ -173,6 +173,7 @@ fn backup(found: Description) -> Backup {
         snapshot: found.snapshot,
         store: found.store.map(|it| it.to_string()),
         needs: found.needs,
+        addresses: found.addresses,
         problem: None,
         host_mounts: (found.host_mounts.iter())
             .map(|entry| entry.to_line().to_string_lossy().into_owned())
