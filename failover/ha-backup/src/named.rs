@@ -81,6 +81,12 @@ impl NamedSnapshot {
     ) -> Result<SnapshotReport> {
         files::make_dirs(&self.dir, files::PRIVATE_DIR)?;
         let dir = Dir::open(&self.dir)?;
+        ensure!(
+            dir.find(&self.name)?.is_none() || dir.find(self.record_name())?.is_none(),
+            AlreadyExists,
+            "{} already exists",
+            shown(&self.path())
+        );
         let is_dir = |name: &str| dir.find(name).map(|it| it.map(|it| it.metadata().is_dir()));
         ensure!(
             is_dir(&self.name)? != Some(false) && is_dir(&self.record_name())? != Some(true),
@@ -88,6 +94,7 @@ impl NamedSnapshot {
             "`{}` differs from another snapshot's name only by `.json`; choose another name",
             shown(&self.name)
         );
+        dir.remove(self.record_name())?;
         remove_tree(&dir, &self.name)?;
         lineage::ensure_identity(&lxcpath.join(&self.container))?;
         Subvolume::create(&dir, &self.name)?;
@@ -128,7 +135,7 @@ impl NamedSnapshot {
         Ok(Dir::open(&self.dir)?.replace(self.record_name(), &text, 0o600, None)?)
     }
 
-    /// Deletes its subvolumes. The record stays, so that a rerun finds what is left.
+    /// Deletes its subvolumes.
     ///
     /// # Errors
     ///
@@ -137,14 +144,15 @@ impl NamedSnapshot {
         Ok(remove_tree(&Dir::open(&self.dir)?, &self.name)?)
     }
 
-    /// Deletes its record.
+    /// Deletes its record durably, which makes it incomplete.
     ///
     /// # Errors
     ///
     /// If the store cannot be written to.
     pub fn delete_record(&self) -> Result<()> {
-        Dir::open(&self.dir)?.remove(self.record_name())?;
-        Ok(())
+        let dir = Dir::open(&self.dir)?;
+        dir.remove(self.record_name())?;
+        Ok(dir.sync()?)
     }
 
     /// Opens it for a restore. `lxcpath` is that of its store.

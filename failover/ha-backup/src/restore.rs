@@ -13,11 +13,12 @@ mod rootfs;
 pub(crate) mod seal;
 pub(crate) mod swaps;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use confined_fs::{Dir, Inode, Loss};
 use ha_container::users::Neighbours;
-use ha_container::{Budget, Role};
+use ha_container::{Budget, Role, Usage};
 use lxc_rs::{ContainerName, LxcPath};
 use node_ops::paths::resolve;
 use node_ops::shown;
@@ -191,6 +192,7 @@ impl RestorePoint {
                 .and_then(|()| self.require_mounts(&lxcpath, &name, &staging)),
             _ => Ok(()),
         };
+        let is_harmless = is_harmless.and_then(|()| self.require_links(&lxcpath, &name));
         match is_harmless.and_then(|()| staging.save()) {
             Ok(()) => Ok(report),
             Err(error) => staging.remove().and(Err(error)),
@@ -227,6 +229,32 @@ impl RestorePoint {
                 "{} mounts {}, which it does not hold, so the container could not start; choose another one, or stop the container to restore it anyway",
                 shown(&self.name),
                 shown(path)
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// The same for a bridge or another network link that the present container does not use.
+    fn require_links(&self, lxcpath: &LxcPath, name: &ContainerName) -> Result<()> {
+        let home = lxcpath.container_dir(name);
+        if !lxc_rs::active(lxcpath)?.contains(name) {
+            return Ok(());
+        }
+        let links = |usage: &Usage| {
+            let links = usage.networks().filter(|(_, part, _)| *part == "link");
+            BTreeSet::from_iter(links.map(|(_, _, link)| link.to_owned()))
+        };
+        let (saved, present) = (links(&self.usage_at(&home).0), links(&Usage::read(&home)?));
+        let host = Dir::open("/sys/class/net")?;
+        match saved
+            .difference(&present)
+            .find(|link| !link.is_empty() && host.inode(link).is_err())
+        {
+            Some(link) => Err(error!(
+                InvalidInput,
+                "{} needs the network link {}, which this node lacks, so the container could not start; create that, or stop the container to go back anyway",
+                shown(&self.name),
+                shown(link)
             )),
             None => Ok(()),
         }

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bounded_read::Limit;
-use confined_fs::Dir;
+use confined_fs::{Dir, Owner};
 use ha_container::subvolumes::remove_tree;
 use ha_container::{Bytes, Usage, exposure};
 use lxc_rs::{Container, ContainerName, ErrorKind, LxcPath};
@@ -146,7 +146,9 @@ impl StagingDir {
         self.plan.swaps.make(observer)?;
         if self.plan.changes_id_map {
             let usage = Usage::read(&self.lxcpath.path().join(self.name.as_str()))?;
-            exposure::restrict(&Dir::open(usage.home())?, &usage)?;
+            let home = Dir::open(usage.home())?;
+            home.inode("")?.set_owner(Owner::default())?;
+            exposure::restrict(&home, &usage)?;
         }
         Ok(())
     }

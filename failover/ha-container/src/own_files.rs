@@ -4,16 +4,17 @@ mod links;
 #[cfg(test)]
 mod tests;
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use confined_fs::{Dir, Flow, Loss, Owner, Step};
+use confined_fs::{Dir, Flow, Inode, Loss, Owner, Step};
 use lxc_rs::ConfigFile;
 use node_ops::mounts::{self, Mount};
-use node_ops::paths::{resolve, resolve_outside};
-use node_ops::with_path_moved;
+use node_ops::paths::{resolve, resolve_outside, resolve_where};
+use node_ops::{shown, with_path_moved};
 
 use self::links::{Found, Links};
 use crate::error::Result;
@@ -80,6 +81,34 @@ pub fn resolve_trusted(usage: &Usage, neighbours: &Neighbours, path: &Path) -> R
     Ok(Links::new(&[usage], neighbours, &mounts::table()?).resolve(path))
 }
 
+/// Describes a mount whose source leads, by a link that a container can have made, out of the directory that this can
+/// write to. liblxc would follow that link, and give the container any directory of the host.
+#[must_use]
+pub fn escaping_mount(usage: &Usage) -> Option<String> {
+    let mounts = usage.paths().iter().filter(|used| used.is_mount());
+    let linked = Vec::from_iter(mounts.filter(|used| resolve(&used.path) != used.path));
+    linked.first()?;
+    let neighbours = Neighbours::around(usage.home());
+    let writable = Vec::from_iter(usage.writable().chain(neighbours.writable()));
+    linked.into_iter().find_map(|used| {
+        let (target, escape) = (resolve(&used.path), OnceCell::new());
+        _ = resolve_where(&used.path, &|step| {
+            let around = writable.iter().filter(|dir| step.starts_with(dir) && step != *dir);
+            let innermost = around.max_by_key(|dir| dir.components().count());
+            let is_link = || Inode::without_links(step).is_ok_and(|it| it.metadata().is_symlink());
+            if innermost.is_some_and(|dir| !target.starts_with(dir)) && is_link() {
+                escape.get_or_init(|| step.to_owned());
+            }
+            true
+        });
+        Some(format!(
+            "it would mount {} through the symbolic link {}, which a container can have made; delete that link, or name its target if you have made it",
+            shown(&target),
+            shown(escape.get()?)
+        ))
+    })
+}
+
 /// Reads the files that a container's configuration names. No link is followed that a container may have made.
 ///
 /// # Errors
@@ -123,7 +152,7 @@ pub fn save(usage: &Usage, neighbours: &Neighbours, reach: Reach) -> Result<Save
                 saved.data.extend(real.map(|real| (used.clone(), real)));
             }
             Found::Link => saved.omitted.push(omit(
-                ", behind a symbolic link in a data directory; name its target instead",
+                ", behind a symbolic link in a data directory; if you have made that link, name its target instead",
             )),
             Found::File(inode, content) => {
                 room -= content.len() as u64;

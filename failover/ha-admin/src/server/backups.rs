@@ -179,7 +179,27 @@ pub(super) fn find(local: &Local, resource: &str, selection: Selection) -> Resul
             backup,
         }
     };
-    let all: Vec<Backup> = ask(local, &Request::Describe(nearest(resource, selection)))?;
+    let alone = |name: &String| {
+        let containers = vec![name.clone()];
+        nearest(
+            resource,
+            Selection {
+                containers,
+                ..selection.clone()
+            },
+        )
+    };
+    let mut selections = Vec::from_iter(selection.containers.iter().map(alone));
+    if !selections
+        .iter()
+        .any(|it| matches!(it.place, Place::Named(..)))
+    {
+        selections = vec![selection];
+    }
+    let mut all = Vec::new();
+    for selection in selections {
+        all.extend(ask::<Vec<Backup>>(local, &Request::Describe(selection))?);
+    }
     Ok(all.into_iter().map(restorable).collect())
 }
 

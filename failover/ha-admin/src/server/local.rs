@@ -76,6 +76,7 @@ impl Local {
     pub(super) fn unlock(&mut self) {
         // The transfer of a client that has failed would keep its store mounted, and block the next move.
         self.transfer = Transfer::default();
+        self.holds.clear();
         self.lock = None;
     }
 

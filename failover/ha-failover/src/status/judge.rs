@@ -534,6 +534,9 @@ impl Judge<'_> {
                 );
                 problem(Code::InterfaceDetached, text)
             }
+            (_, Some(why)) if seen.running() => {
+                problem(Code::ContainerConfig, advice!(": {}", why))
+            }
             _ if !seen.is_down() => None,
             (Some(ContainerState::Frozen), _) => {
                 state(advice!(" is FROZEN; `{}` thaws it", self.thaw(name)))

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use crate::node::Operation;
 use crate::state::owner;
 use ha_container::Usage;
+use ha_container::own_files::escaping_mount;
 use lxc_rs::{Container, ContainerName, LxcPath, Outcome, PreparedCall, StartOptions, State};
 
 use super::Node;
@@ -61,10 +62,7 @@ impl Node {
             };
             all.insert(spec.name.clone(), facts);
         }
-        // A failover checks no addresses.
-        if lxcpath.is_some()
-            && (!self.scope.moves_service || all.values().any(|it| it.kept_stopped))
-        {
+        if lxcpath.is_some() {
             let (mut roots, mut lower) = (Vec::new(), BTreeMap::new());
             for (name, facts) in &mut all {
                 let Ok(usage) = Usage::read(&self.resource.lxcpath.join(name)) else {
@@ -72,6 +70,10 @@ impl Node {
                 };
                 facts.half_restored =
                     !facts.running() && ha_backup::is_half_restored(&self.resource.lxcpath, name);
+                // One that is about to start is refused then, so that it keeps no other from starting.
+                if facts.running() || facts.kept_stopped {
+                    facts.problem = escaping_mount(&usage).or(facts.problem.take());
+                }
                 facts.addresses = usage.static_addresses();
                 let layers = usage.rootfs().into_iter().flat_map(|it| it.layers());
                 let mut layers = Vec::from_iter(layers.map(node_ops::paths::resolve));
@@ -275,6 +277,10 @@ impl Operation<'_> {
             false => "",
         };
         let container = self.prepared_container(name)?;
+        let usage = Usage::read(&container.dir()).ok();
+        if let Some(problem) = usage.as_ref().and_then(escaping_mount) {
+            return Err(failed(format!("container {name}: {problem}")));
+        }
         let epoch = match self.records.state.ledger() {
             Ok(ledger) => ledger.epoch,
             // Restored by the undo of a stop, which did not need the ledger either.

@@ -229,11 +229,12 @@ impl Operation<'_> {
             name: name.to_owned(),
         })?;
         let named = self.node.named(container, name);
+        // Without its record, what an interruption leaves is listed as incomplete.
+        self.change("forgotten", || named.delete_record())?
+            .map_err(in_store)?;
         self.change("deleted", || named.delete_data())?
             .map_err(in_store)?;
         self.flush_store()?;
-        self.change("forgotten", || named.delete_record())?
-            .map_err(in_store)?;
         self.remove_snapshot_dir(container)?;
         Ok(Done::now())
     }

@@ -102,12 +102,13 @@ impl Operation<'_> {
     pub fn hold_stopped(&self, container: &str) -> Result<Hold, Failure> {
         require_plain(container)?;
         let marker = self.records.local_stop_markers().join(container);
-        let create = || {
-            files::make_dirs(&self.records.local_stop_markers(), files::PRIVATE_DIR)
-                .and_then(|()| files::replace(&marker, HELD))
-                .and_then(|()| files::open(&marker))
-        };
-        let file = self.records.tidy(create)?.map_err(|e| host(&e))?;
+        let dir = self.records.local_stop_markers();
+        let written = self.records.tidy(|| {
+            files::make_dirs(&dir, files::PRIVATE_DIR).and_then(|()| files::replace(&marker, HELD))
+        });
+        written?.map_err(|e| host(&e))?;
+        let file = self.records.tidy(|| files::open(&marker))?;
+        let file = file.map_err(|e| host(&e))?;
         match Flock::lock(file, FlockArg::LockExclusive) {
             Ok(lock) => Ok(Hold { _lock: lock }),
             Err((_, errno)) => Err(failed(format!("cannot lock {}: {errno}", marker.display()))),
