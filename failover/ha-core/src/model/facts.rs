@@ -292,7 +292,7 @@ pub struct ContainerFacts {
     /// Whether a restore or rollback has exchanged only some of its files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub half_restored: bool,
-    /// The MAC and IP addresses that its configuration fixes, each with its link. The facts for a move of the store may lack them.
+    /// The MAC and IP addresses that its configuration fixes, each with its link.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<String>,
     /// Which of its interfaces are cut off from the host's links, and how.
