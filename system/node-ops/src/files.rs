@@ -242,8 +242,12 @@ impl Replacement {
             match made {
                 Ok(file) => {
                     let file = only_mode(file, PRIVATE_FILE).map_err(Error::path(OP, path))?;
-                    let file = Flock::lock(file, FlockArg::LockExclusiveNonblock)
+                    let file = Flock::lock(file, FlockArg::LockExclusive)
                         .map_err(|(_, errno)| Error::os(OP, shown_path(path), errno))?;
+                    // Until it was locked, another process could take it for abandoned.
+                    if !same_file(&file, &temporary) {
+                        continue;
+                    }
                     return Ok(Self {
                         file,
                         temporary,
@@ -253,10 +257,8 @@ impl Replacement {
                     });
                 }
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                    if in_use(&temporary) {
-                        return Err(busy());
-                    }
-                    match fs::remove_file(&temporary) {
+                    match remove_if_abandoned(&temporary) {
+                        Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                         Err(error) if error.kind() != io::ErrorKind::NotFound => {
                             return Err(explained("remove", &temporary, error));
                         }
@@ -333,23 +335,38 @@ impl Drop for Replacement {
     }
 }
 
+/// Deletes the [`Replacement`]s in `dir` that killed processes have left. What cannot be deleted stays.
+pub fn remove_abandoned_replacements(dir: &Path) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let name = entry.file_name().into_encoded_bytes();
+        if name.starts_with(b".") && name.ends_with(b".new") {
+            let _ = remove_if_abandoned(&entry.path());
+        }
+    }
+}
+
 fn same_file(file: &File, path: &Path) -> bool {
     let there = fs::symlink_metadata(path);
     let ours = file.metadata();
     matches!((there, ours), (Ok(a), Ok(b)) if (a.dev(), a.ino()) == (b.dev(), b.ino()))
 }
 
-/// Whether a running process is writing it. A link or anything else with that name is not in use.
-fn in_use(temporary: &Path) -> bool {
+/// Fails with `WouldBlock` if a running process is writing it. A link or anything else with that name is abandoned.
+fn remove_if_abandoned(temporary: &Path) -> io::Result<()> {
     let opened = OpenOptions::new()
         .read(true)
         .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK)
         .open(temporary);
-    let Ok(file) = opened else { return false };
-    matches!(
-        Flock::lock(file, FlockArg::LockSharedNonblock),
-        Err((_, Errno::EWOULDBLOCK))
-    )
+    let lock = match opened {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(error),
+        opened => opened.map(|file| Flock::lock(file, FlockArg::LockExclusiveNonblock)),
+    };
+    match &lock {
+        Ok(Err((_, Errno::EWOULDBLOCK))) => Err(io::ErrorKind::WouldBlock.into()),
+        // Its writer has committed it since.
+        Ok(Ok(file)) if !same_file(file, temporary) => Ok(()),
+        _ => fs::remove_file(temporary),
+    }
 }
 
 fn only_mode(file: File, mode: u32) -> io::Result<File> {
@@ -523,6 +540,10 @@ mod tests {
         assert_eq!(fs::read(&path).unwrap(), b"one");
         // Two writers at once are not possible.
         assert_eq!(Replacement::of(&path).unwrap_err().kind(), ErrorKind::Busy);
+        let abandoned = dir.path().join(".other.new");
+        fs::write(&abandoned, "half").unwrap();
+        remove_abandoned_replacements(dir.path());
+        assert!(left.exists() && path.exists() && !abandoned.exists());
         drop(new);
         assert!(!left.exists());
         // Left by a process that was killed; the next one replaces it.

@@ -60,7 +60,7 @@ impl Records {
     /// without it.
     ///
     /// It is held until the value is dropped and every step has ended, including steps that
-    /// exceeded their deadline. Also removes a [`marker`] that a killed process may have left.
+    /// exceeded their deadline. Also removes a [`marker`] and unfinished files that a killed process may have left.
     ///
     /// # Errors
     ///
@@ -68,6 +68,7 @@ impl Records {
     pub fn lock(&self, what: &str) -> Result<Arc<Lock>> {
         StateDir::open(&self.state_root, &self.resource)?;
         let lock = Arc::new(Lock::take(self.state.path(), what)?);
+        node_ops::files::remove_abandoned_replacements(self.state.path());
         marker::remove_stale_markers(&runtime::resolve(FENCED_DIR), &self.resource).map_err(
             |e| {
                 Error::io(
