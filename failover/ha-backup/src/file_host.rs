@@ -1,8 +1,9 @@
 //! Stream files on a remote host that has only a POSIX shell. The other end is `file_host.sh`.
 
 mod cache;
+mod listing;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use btrfs_ops::stream::verify;
 use node_ops::shown;
 
 pub(crate) use self::cache::Cache;
+use self::listing::Listed;
 use crate::catalogue::{Entry, State, assemble, components, newest, parse_config, parse_header};
 use crate::cksum::{Cksum, Summed};
 use crate::error::{Context, Error, Result, ensure, error};
@@ -48,15 +50,6 @@ pub(crate) struct FileHost {
     pub(crate) cache: Cache,
 }
 
-/// A line of `ls -ln`.
-struct Listed {
-    line: String,
-    is_file: bool,
-    bytes: u64,
-}
-
-type Files = BTreeMap<String, Listed>;
-
 impl Server for FileHost {
     const VERB: &'static str = "sh";
 
@@ -90,12 +83,12 @@ impl FileHost {
 
     /// Creates the parent of the directory, and checks that files can be written there.
     pub(crate) fn probe(&self) -> Result<()> {
-        self.ask("probe", "").map(drop)
+        self.ask("probe", 0, "").map(drop)
     }
 
     /// The names of the subdirectories; `None` if the directory does not exist.
     pub(crate) fn containers(&self) -> Result<Option<Vec<String>>> {
-        let output = self.ask("containers", "")?;
+        let output = self.ask("containers", 0, "")?;
         Ok(output.map(|output| {
             let names = output.split_terminator("/\n");
             let usable = names.filter(|name| !name.contains(['\n', char::REPLACEMENT_CHARACTER]));
@@ -115,13 +108,21 @@ impl FileHost {
 
     /// As [`crate::catalogue::entries`].
     pub(crate) fn entries(&self, container: &str) -> Result<Vec<Entry>> {
-        let files = self.files(container)?;
+        self.entries_named(container, "")
+    }
+
+    /// As [`crate::catalogue::entries_named`].
+    pub(crate) fn entries_named(&self, container: &str, prefix: &str) -> Result<Vec<Entry>> {
+        let mut files = self.files_around(container, prefix)?;
+        files.retain(|name, _| name.starts_with(prefix) || name == TEST_RECORD);
         let record = (files.get(TEST_RECORD).filter(|file| file.is_file))
             .map(|_| self.get(container, TEST_RECORD, Limit::STATE))
             .transpose()?;
         let corrupt = TestRecord::parse(record.flatten().as_deref()).corrupt;
         let entries = self.cache.with(container, |known| {
-            known.retain(|name| files.get(name).map(|file| (file.bytes, &*file.line)));
+            known.retain(prefix, |name| {
+                files.get(name).map(|file| (file.bytes, &*file.line))
+            });
             let unknown = files.iter().filter(|(name, _)| !known.has(name));
             let heads = self.heads(container, unknown)?;
             let path = |name: &str| self.dir.join(container).join(name);
@@ -295,17 +296,12 @@ impl FileHost {
         Ok(orphans)
     }
 
-    fn ask(&self, verb: &str, path: &str) -> Result<Option<String>> {
+    fn ask(&self, verb: &str, number: u64, path: &str) -> Result<Option<String>> {
         let output = self.with(|session| {
-            session.request(verb, 0, path)?;
+            session.request(verb, number, path)?;
             session.output()
         })?;
         Ok(output.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
-    }
-
-    fn files(&self, container: &str) -> Result<Files> {
-        let listing = self.ask("files", container)?.unwrap_or_default();
-        Ok(listing.lines().filter_map(parse_listed).collect())
     }
 
     /// The headers of the stream files, and the configurations. Unreadable files are left out.
@@ -436,20 +432,6 @@ impl<R: Read> Read for Tee<'_, R> {
         pushed.map_err(io::Error::other::<Error>)?;
         Ok(count)
     }
-}
-
-/// Names with blanks are not ours, and neither are symbolic links.
-fn parse_listed(line: &str) -> Option<(String, Listed)> {
-    let fields: Vec<_> = line.split_ascii_whitespace().collect();
-    let [mode, _links, _user, _group, bytes, _, _, _, name] = fields[..] else {
-        return None;
-    };
-    let listed = Listed {
-        line: line.to_owned(),
-        is_file: mode.starts_with('-'),
-        bytes: bytes.parse().ok()?,
-    };
-    Some((name.to_owned(), listed))
 }
 
 /// Splits the output of `head` for files of which so many bytes are expected. Another heading follows the last one.

@@ -27,6 +27,32 @@ containers() {
     done
 }
 
+# The arguments are the result of one pattern, which may have matched nothing.
+list() {
+    if [ -e "$1" ] || [ -h "$1" ]; then ls -dln "$@"; fi
+}
+
+# files DIRECTORY WHICH: the lines of `ls -ln` for a container's files. The names of backups that differ only from the last digit
+# of the day on make up a period. WHICH is one period, 0 for all, or 1 for only a checksum of the lines of each.
+files() {
+    cd "$1" && ls >/dev/null || exit
+    set +f
+    list .[0-9]* && list restore-test.json || exit
+    if [ "$2" -gt 1 ]; then
+        list "$2"?T*
+        return
+    fi
+    period=
+    for name in [0-9]*T*; do
+        [ "${name%%?T*}" != "$period" ] || continue
+        period=${name%%?T*}
+        case $2 in
+        0) list "$period"?T* || exit ;;
+        1) printf '%s %s\n' "$period" "$({ list "$period"?T* | cksum; } 2>/dev/null)" ;;
+        esac
+    done
+}
+
 # heads BYTES FILE...: the start of each file, in the format of head. The client notices what is missing.
 heads() {
     bytes=$1
@@ -145,7 +171,7 @@ serve() {
         case $verb in containers | files | get) [ -e "$path" ] || { reply absent && continue; } ;; esac
         case $verb in
         containers) (containers) || exit ;;
-        files) ls -Aln "$path/" || exit ;;
+        files) (files "$path" "$number") || exit ;;
         heads) (cd "$path" && heads "$number" $names) ;;
         get) get "$path" ;;
         remove) (cd "$path" && rm -f $names) || exit ;;

@@ -276,7 +276,9 @@ impl Target {
         }
         if let Transport::RemoteFiles(host, _) = &self.transport {
             let exists = host.containers()?.is_some();
-            return exists.then(|| host.entries(container)).transpose();
+            return exists
+                .then(|| host.entries_named(container, prefix))
+                .transpose();
         }
         let exists = self.dir.try_exists().at(&self.dir)?;
         exists

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
+use super::listing::Periods;
 use crate::catalogue::State;
 use crate::cksum::Cksum;
 use crate::error::Result;
@@ -30,6 +31,8 @@ pub(super) struct Known {
     configs: BTreeMap<String, (u64, Option<String>, Manifest)>,
     /// What `cksum` prints for each intact stream.
     sums: BTreeMap<String, [u64; 2]>,
+    #[serde(default)]
+    pub(super) periods: Periods,
     #[serde(skip)]
     is_changed: bool,
 }
@@ -75,16 +78,29 @@ impl Cache {
 }
 
 impl Known {
-    /// Forgets the files that have changed. `listed` gives the size and line of a file that exists.
-    pub(super) fn retain<'a>(&mut self, listed: impl Fn(&str) -> Option<(u64, &'a str)>) {
-        self.sums.retain(|name, _| listed(name).is_some());
-        self.streams
-            .retain(|name, (line, _)| listed(name).is_some_and(|(_, now)| now == line));
-        self.configs.retain(|name, (size, line, _)| {
-            listed(name).is_some_and(|(bytes, now)| {
-                bytes == *size && line.get_or_insert_with(|| now.to_owned()) == now
-            })
+    /// Forgets the files with this prefix that have changed. `listed` gives the size and line of a file that exists.
+    pub(super) fn retain<'a>(
+        &mut self,
+        prefix: &str,
+        listed: impl Fn(&str) -> Option<(u64, &'a str)>,
+    ) {
+        let is_other = |name: &str| !name.starts_with(prefix);
+        self.sums
+            .retain(|name, _| is_other(name) || listed(name).is_some());
+        self.streams.retain(|name, (line, _)| {
+            is_other(name) || listed(name).is_some_and(|(_, now)| now == line)
         });
+        self.configs.retain(|name, (size, line, _)| {
+            is_other(name)
+                || listed(name).is_some_and(|(bytes, now)| {
+                    bytes == *size && line.get_or_insert_with(|| now.to_owned()) == now
+                })
+        });
+    }
+
+    pub(super) fn set_periods(&mut self, periods: Periods) {
+        self.is_changed |= self.periods != periods;
+        self.periods = periods;
     }
 
     pub(super) fn has(&self, name: &str) -> bool {

@@ -126,6 +126,35 @@ fn thousands_of_files_are_listed_in_one_login() {
 }
 
 #[test]
+fn listing_downloads_only_the_periods_that_have_changed() {
+    let host = Host::with_tools(&["cksum", "head"]);
+    let (home, printed) = (host.dir.join("web"), host.root.path().join("printed"));
+    let login = format!("\"$@\" | /bin/tee -a {}", printed.display());
+    fs::write(host.root.path().join("login"), login).unwrap();
+    fs::create_dir_all(&home).unwrap();
+    let file = |month, day| home.join(format!("2020{month:02}{day:02}T000000Z.stream"));
+    for (month, day) in (1..=12).flat_map(|month| (1..=28).map(move |day| (month, day))) {
+        fs::write(file(month, day), stream(month * 100 + day)).unwrap();
+    }
+    let download = || {
+        fs::write(&printed, "").unwrap();
+        let entries = host.files.entries("web").unwrap();
+        let local = crate::catalogue::entries(&home).unwrap();
+        assert!(format!("{entries:?}") == format!("{local:?}"));
+        // The reply to a later request shows that `tee` has written the earlier ones.
+        host.files.containers().unwrap();
+        fs::metadata(&printed).unwrap().len()
+    };
+    assert!(download() > 20_000);
+    fs::remove_file(file(1, 5)).unwrap();
+    fs::write(file(6, 15), "junk").unwrap();
+    fs::write(file(12, 30), stream(1)).unwrap();
+    assert!(download() < 4000);
+    (20..=28).for_each(|day| fs::remove_file(file(3, day)).unwrap());
+    assert!(download() < 2000);
+}
+
+#[test]
 fn corrupted_or_truncated_upload_fails_and_leaves_no_file_under_its_name() {
     let (path, whole) = (format!("web/{OLD}{STREAM}"), stream(1));
     let flips = "/bin/dd \"$@\" | /bin/tr x y";

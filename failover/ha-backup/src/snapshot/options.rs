@@ -47,7 +47,6 @@ impl SnapshotOptions {
 
     /// Leaves the files around the mounted data in a named snapshot until [`trim_all`](crate::NamedSnapshot::trim_all)
     /// deletes them, which takes long if they are many.
-    #[doc(hidden)]
     pub fn defer_trim(mut self, defers: bool) -> Self {
         self.defers_trim = defers;
         self
