@@ -54,7 +54,6 @@ pub use queries::listing::ContainerList;
 pub use queries::logs::ConsoleLog;
 pub use queries::machines::{CheckMachines, Gap, GapKind, MachineReport, MachinesReport};
 pub use queries::shell::Shell;
-#[doc(hidden)]
 pub use server::backups::scheduled_snapshots;
 pub use server::serve;
 pub use session::host::Host;

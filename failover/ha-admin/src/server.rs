@@ -69,11 +69,16 @@ pub fn serve(
         serde_json::to_string(&greeting).context("cannot greet")?
     ))?;
     let mut watch = ClientWatch::new(SILENCE);
-    while let Some(line) = watch.next_request(&mut input, || local.unlock())? {
-        let call = serde_json::from_slice(&line).context("invalid request")?;
-        send(handle(&mut local, call)?)?;
-    }
-    Ok(())
+    let mut serve_requests = || {
+        while let Some(line) = watch.next_request(&mut input, || local.close())? {
+            let call = serde_json::from_slice(&line).context("invalid request")?;
+            send(handle(&mut local, call)?)?;
+        }
+        Ok(())
+    };
+    let served = serve_requests();
+    local.close();
+    served
 }
 
 fn handle(local: &mut Local, call: Call) -> Result<String> {

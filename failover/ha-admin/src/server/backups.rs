@@ -341,7 +341,12 @@ pub(super) fn clone(local: &Local, call: call::CloneContainer) -> Result<Vec<Str
     }
     (node.operation().keep_stopped(&name)).context("cannot write to the store")?;
     let selection = nearest(node.resource(), call.selection);
-    let mut restored: Restored = ask(local, &Request::Clone(selection, lxcpath, name))?;
+    let cloned = ask(local, &Request::Clone(selection, lxcpath, name.clone()));
+    if cloned.is_err() && home.symlink_metadata().is_err() {
+        // The clone's error says more.
+        let _ = node.operation().allow_start(&name);
+    }
+    let mut restored: Restored = cloned?;
     if let Some(network) = &call.network {
         for former in container::readdress(&home, network)? {
             (restored.notes).retain(|note| !note.contains(&former.to_string()));

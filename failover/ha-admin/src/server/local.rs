@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use ha_core::stored;
 use ha_failover::facts::Drbd;
 use ha_failover::{
-    Cluster, ErrorKind, Event, EventKind, Facts, Finding, Lock, Placement, Request, Result,
-    operate, runtime,
+    Cluster, Error, ErrorKind, Event, EventKind, Facts, Finding, Lock, Outcome, Placement, Request,
+    Result, operate, runtime,
 };
 use ha_node::node::containers::Hold;
 use node_ops::program::{self, Ended};
@@ -73,6 +73,24 @@ impl Local {
         Ok(())
     }
 
+    /// Ends the session. A container that its client has left stopped for a restore starts again, as it was or restored.
+    pub(super) fn close(&mut self) {
+        for ((resource, name), hold) in std::mem::take(&mut self.holds) {
+            let Ok(node) = self.cluster().and_then(|it| it.node(&resource)) else {
+                continue;
+            };
+            let was_stopped = node.kept_stopped(&name);
+            drop(hold);
+            // A start that has failed leaves a marker of its own, and is not repeated.
+            let is_due = was_stopped && !node.kept_stopped(&name);
+            // Nobody reads an error, and `status` reports a container that is down.
+            if node.operation().allow_start(&name).is_ok() && is_due {
+                let _ = self.operate(&resource, &Request::start_container(&name));
+            }
+        }
+        self.unlock();
+    }
+
     pub(super) fn unlock(&mut self) {
         // The transfer of a client that has failed would keep its store mounted, and block the next move.
         self.transfer = Transfer::default();
@@ -131,8 +149,14 @@ impl Local {
                 warnings = plan.findings().to_vec();
             }
         };
-        when_unlocked(|| operate::run(&self.cluster()?, resource, request, &mut observer))?
-            .done()?;
+        let report =
+            when_unlocked(|| operate::run(&self.cluster()?, resource, request, &mut observer))?;
+        // The report's own text would claim that the client's earlier steps were rolled back.
+        if let Outcome::Undone { step, cause, .. } = &report.outcome {
+            let message = node_ops::shown_lines(&format!("{step} failed: {cause}")).to_string();
+            return Err(Error::new(ErrorKind::NotDone, message));
+        }
+        report.done()?;
         Ok(warnings)
     }
 

@@ -252,7 +252,8 @@ impl Admin {
         if drbd_conf::same_host(name, &self.node) {
             let mut command = Command::new(&self.program);
             command.arg(format!("--node={name}")).args(&arguments);
-            return Host::open(name, None, without_terminal_signals(&command));
+            // It catches SIGTERM itself, because its children must not inherit that this is ignored.
+            return Host::open(name, None, ignoring("INT HUP", &command));
         }
         let mut ssh = self.ssh_command(name);
         ssh.args(["-T", "failover"])
@@ -260,16 +261,16 @@ impl Admin {
         Host::open(
             name,
             Some(self.destination(name)),
-            without_terminal_signals(&ssh),
+            ignoring("INT HUP TERM", &ssh),
         )
     }
 }
 
-/// The session must outlive Ctrl-C and a hangup, so that the operation can roll back. It ends with its input.
-fn without_terminal_signals(command: &Command) -> Command {
+/// The session must outlive signals to the process group, so that the operation can roll back. It ends with its input.
+fn ignoring(signals: &str, command: &Command) -> Command {
     let mut shell = Command::new("/bin/sh");
     shell
-        .args(["-c", r#"trap '' INT HUP; exec "$0" "$@""#])
+        .args(["-c", &format!(r#"trap '' {signals}; exec "$0" "$@""#)])
         .arg(command.get_program())
         .args(command.get_args());
     shell

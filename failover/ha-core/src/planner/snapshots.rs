@@ -154,15 +154,17 @@ impl<'a> Planner<'a> {
                 "add it to the placement of all nodes if it should run; `failover start-container` then starts it",
             );
         }
-        self.add_warning(
-            Code::ContainerAddress,
-            format!("container {into}"),
-            format!(
-                "it gets a new host name, machine ID and MAC addresses, but shares IP addresses and mounts from outside the \
-                 store with {container}"
-            ),
-            "change them before running both containers",
-        );
+        if into != container {
+            self.add_warning(
+                Code::ContainerAddress,
+                format!("container {into}"),
+                format!(
+                    "it gets a new host name, machine ID and MAC addresses, but shares IP addresses and mounts from outside the \
+                     store with {container}"
+                ),
+                "change them before running both containers",
+            );
+        }
         self.add_step(
             Action::RestoreSnapshot {
                 container: container.to_owned(),

@@ -172,6 +172,8 @@ pub(crate) fn check_machines(cli: &Cli, options: &Machines, output: &Output) -> 
 pub(crate) fn serve(cli: &Cli) -> Result<u8> {
     let placement = absolute(&cli.placement);
     leave_directory();
+    // A client that gets this signal with its process group needs the session to roll back.
+    let _ = signal_hook::flag::register(SIGTERM, Arc::default());
     ha_admin::serve(
         &placement,
         &node_name(cli)?,
