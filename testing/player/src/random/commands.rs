@@ -472,6 +472,19 @@ pub(super) const PROCEDURES: Table<String> = &[
         let first = d.one_of(&["", &enable]);
         d.text(&format!("{first}check backups"))
     }),
+    (9, |d| {
+        let name = snapshot(d).filter(|_| d.world.silent.is_empty())?;
+        let back = d
+            .one_of(&[
+                &format!("rollback $S $C {name} --keep-as s$N"),
+                &format!("restore $S $C --snapshot {name}"),
+            ])
+            .to_owned();
+        let lines = d.rng.u8(6..20);
+        d.text(&format!(
+            "$A? failover --verbose {back}\n  at {lines} kill $A"
+        ))
+    }),
     (3, |d| {
         d.text("$B? failover handover $S\n  at 3 $A? failover release $S")
     }),
