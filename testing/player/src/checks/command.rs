@@ -87,6 +87,8 @@ pub(crate) enum Request {
     },
     /// A backup takes the container's place.
     Replace(Id),
+    /// One path comes back, and the container is neither stopped nor started.
+    RestorePath(Id),
     Start(Id),
     Stop(Id),
     Restart(Id),
@@ -284,6 +286,7 @@ impl CommandLine {
                 },
             },
             ("failover", "set-container") => Request::Limit(id),
+            ("failover", "restore") if self.has("--path") => Request::RestorePath(id),
             ("failover", "restore") => Request::Replace(id),
             ("failover", "start-container") => Request::Start(id),
             ("failover", "stop-container") => Request::Stop(id),

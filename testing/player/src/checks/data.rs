@@ -470,7 +470,9 @@ impl Data {
                 self.relocate(id, to, ended, before)
             }
             // Its neighbours may mount from it. The check of backups judges what a target gives.
-            Request::Replace(id) if ended != Ended::Unchanged => self.accept_changes(&id.store),
+            Request::Replace(id) | Request::RestorePath(id) if ended != Ended::Unchanged => {
+                self.accept_changes(&id.store)
+            }
             Request::Backup(_) => self.omitted = omissions(ran),
             _ => {}
         }

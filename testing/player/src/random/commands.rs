@@ -472,17 +472,17 @@ pub(super) const PROCEDURES: Table<String> = &[
         let first = d.one_of(&["", &enable]);
         d.text(&format!("{first}check backups"))
     }),
-    (9, |d| {
-        let name = snapshot(d).filter(|_| d.world.silent.is_empty())?;
-        let back = d
-            .one_of(&[
-                &format!("rollback $S $C {name} --keep-as s$N"),
-                &format!("restore $S $C --snapshot {name}"),
-            ])
-            .to_owned();
-        let lines = d.rng.u8(6..20);
+    (20, |d| {
+        d.guest()
+            .filter(|it| it.subvolume && !d.world.needs_repair)?;
+        let back = d.one_of(&[
+            "rollback $S $C s$N --keep-as k$N",
+            "restore $S $C --snapshot s$N",
+        ]);
+        let lines = d.rng.u8(8..20);
         d.text(&format!(
-            "$A? failover --verbose {back}\n  at {lines} kill $A"
+            "$A? failover snapshot $S $C --name s$N\n$S/$C? echo $N >/data/after$N\n\
+             $A? failover --verbose {back}\n  at {lines} kill $A\ncheck advice"
         ))
     }),
     (3, |d| {
