@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use confined_fs::Dir;
 use ha_container::{MountEntry, Usage};
+use ha_core::model::records::ledger::STORE_DIR;
 use ha_failover::placement::is_plain_name;
 use ha_failover::preflight::mounts_outside_store;
 use ha_failover::{Resource, Result, exit};
@@ -280,6 +281,11 @@ pub(super) fn restore(local: &Local, resource: &str, selection: Selection) -> Re
     let [name] = &selection.containers[..] else {
         return Err(failed("a restore needs one container"));
     };
+    if !node.resource().mount.join(STORE_DIR).is_dir() {
+        return Err(failed(format!(
+            "{resource} is no longer active on this node"
+        )));
+    }
     // No agent may start it before all nodes know it.
     if !node.kept_stopped(name) {
         (node.operation().keep_stopped(name)).context("cannot write to the store")?;

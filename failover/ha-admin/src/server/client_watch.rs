@@ -11,7 +11,7 @@ use crate::base::error::{Context, failed};
 
 pub(super) struct ClientWatch {
     limit: Duration,
-    /// A client on this node sends no heartbeats, because its end closes the pipe.
+    /// The client has begun to send heartbeats.
     has_heartbeat: bool,
 }
 

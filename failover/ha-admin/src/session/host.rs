@@ -170,9 +170,7 @@ impl Host {
                 break greeting;
             }
         };
-        if destination.is_some() {
-            session.start_heartbeat();
-        }
+        session.start_heartbeat();
         let wrong = |why: &str, remedy: &str| {
             Err(Error::new(ErrorKind::Usage, format!("{name}: {why}")).remedy(remedy))
         };
