@@ -77,6 +77,7 @@ fn saved_file(file: OwnFile) -> SavedFile {
         mode: file.mode,
         uid: owner.user,
         gid: owner.group,
+        modified: file.modified,
         paths: file.is_config,
         content: Bytes(file.content),
     }

@@ -87,6 +87,8 @@ pub(crate) struct SavedFile {
     pub(crate) mode: u32,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) modified: Option<std::time::SystemTime>,
     /// It contains paths, like a configuration: they are adapted when it is restored.
     pub(crate) paths: bool,
     pub(crate) content: Bytes,
@@ -311,6 +313,7 @@ impl Manifest {
                     user: file.uid,
                     group: file.gid,
                 }),
+                modified: file.modified,
                 is_config: file.paths,
                 content: if file.paths {
                     moved.apply(content)

@@ -18,7 +18,7 @@ use std::path::Path;
 
 use confined_fs::{Dir, Inode, Loss};
 use ha_container::users::Neighbours;
-use ha_container::{Budget, Role, Usage};
+use ha_container::{Budget, Role, Usage, planted_links};
 use lxc_rs::{ContainerName, LxcPath};
 use node_ops::paths::resolve;
 use node_ops::shown;
@@ -192,7 +192,7 @@ impl RestorePoint {
                 .and_then(|()| self.require_mounts(&lxcpath, &name, &staging)),
             _ => Ok(()),
         };
-        let is_harmless = is_harmless.and_then(|()| self.require_links(&lxcpath, &name));
+        let is_harmless = is_harmless.and_then(|()| self.require_links(&lxcpath, &name, &staging));
         match is_harmless.and_then(|()| staging.save()) {
             Ok(()) => Ok(report),
             Err(error) => staging.remove().and(Err(error)),
@@ -234,17 +234,31 @@ impl RestorePoint {
         }
     }
 
-    /// The same for a bridge or another network link that the present container does not use.
-    fn require_links(&self, lxcpath: &LxcPath, name: &ContainerName) -> Result<()> {
+    /// The same for a [planted link](planted_links), and for a bridge or another network link that the present container
+    /// does not use.
+    fn require_links(
+        &self,
+        lxcpath: &LxcPath,
+        name: &ContainerName,
+        staging: &StagingDir,
+    ) -> Result<()> {
         let home = lxcpath.container_dir(name);
         if !lxc_rs::active(lxcpath)?.contains(name) {
             return Ok(());
+        }
+        let usage = self.usage_at(&home).0;
+        if let Some(problem) = planted_links::find(&usage, &staging.plan.swaps.staged()) {
+            return Err(error!(
+                InvalidInput,
+                "the container could not start on {}: {problem}; if the snapshot holds that link, choose another one, or stop the container to go back anyway",
+                shown(&self.name)
+            ));
         }
         let links = |usage: &Usage| {
             let links = usage.networks().filter(|(_, part, _)| *part == "link");
             BTreeSet::from_iter(links.map(|(_, _, link)| link.to_owned()))
         };
-        let (saved, present) = (links(&self.usage_at(&home).0), links(&Usage::read(&home)?));
+        let (saved, present) = (links(&usage), links(&Usage::read(&home)?));
         let host = Dir::open("/sys/class/net")?;
         match saved
             .difference(&present)

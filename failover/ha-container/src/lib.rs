@@ -13,6 +13,7 @@ pub mod migration;
 mod mount;
 mod outside;
 pub mod own_files;
+pub mod planted_links;
 mod settings;
 mod space;
 pub mod subvolumes;

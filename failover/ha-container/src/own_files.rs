@@ -4,17 +4,17 @@ mod links;
 #[cfg(test)]
 mod tests;
 
-use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use confined_fs::{Dir, Flow, Inode, Loss, Owner, Step};
+use confined_fs::{Dir, Flow, Loss, Owner, Step};
 use lxc_rs::ConfigFile;
 use node_ops::mounts::{self, Mount};
-use node_ops::paths::{resolve, resolve_outside, resolve_where};
-use node_ops::{shown, with_path_moved};
+use node_ops::paths::{resolve, resolve_outside};
+use node_ops::with_path_moved;
 
 use self::links::{Found, Links};
 use crate::error::Result;
@@ -40,10 +40,29 @@ pub struct OwnFile {
     pub mode: u32,
     /// Its owner; `None` for root.
     pub owner: Option<Owner>,
+    /// When it was last modified, if that was saved.
+    pub modified: Option<SystemTime>,
     /// It is an include or the fstab.
     pub is_config: bool,
     /// Its content.
     pub content: Vec<u8>,
+}
+
+impl OwnFile {
+    /// Writes it to `path` in `dir`.
+    ///
+    /// # Errors
+    ///
+    /// If that fails.
+    pub fn write(&self, dir: &Dir, path: &Path) -> Result<()> {
+        dir.replace(path, &self.content, self.mode & 0o777, self.owner)?;
+        if let Some(time) = self.modified {
+            let inode = dir.inode(path)?;
+            let set = inode.open()?.set_modified(time);
+            set.map_err(|error| confined_fs::Error::new(inode.path(), error))?;
+        }
+        Ok(())
+    }
 }
 
 /// Which files to save.
@@ -79,34 +98,6 @@ pub struct Saved {
 /// If the mount table cannot be read.
 pub fn resolve_trusted(usage: &Usage, neighbours: &Neighbours, path: &Path) -> Result<PathBuf> {
     Ok(Links::new(&[usage], neighbours, &mounts::table()?).resolve(path))
-}
-
-/// Describes a mount whose source leads, by a link that a container can have made, out of the directory that this can
-/// write to. liblxc would follow that link, and give the container any directory of the host.
-#[must_use]
-pub fn escaping_mount(usage: &Usage) -> Option<String> {
-    let mounts = usage.paths().iter().filter(|used| used.is_mount());
-    let linked = Vec::from_iter(mounts.filter(|used| resolve(&used.path) != used.path));
-    linked.first()?;
-    let neighbours = Neighbours::around(usage.home());
-    let writable = Vec::from_iter(usage.writable().chain(neighbours.writable()));
-    linked.into_iter().find_map(|used| {
-        let (target, escape) = (resolve(&used.path), OnceCell::new());
-        _ = resolve_where(&used.path, &|step| {
-            let around = writable.iter().filter(|dir| step.starts_with(dir) && step != *dir);
-            let innermost = around.max_by_key(|dir| dir.components().count());
-            let is_link = || Inode::without_links(step).is_ok_and(|it| it.metadata().is_symlink());
-            if innermost.is_some_and(|dir| !target.starts_with(dir)) && is_link() {
-                escape.get_or_init(|| step.to_owned());
-            }
-            true
-        });
-        Some(format!(
-            "it would mount {} through the symbolic link {}, which a container can have made; delete that link, or name its target if you have made it",
-            shown(&target),
-            shown(escape.get()?)
-        ))
-    })
 }
 
 /// Reads the files that a container's configuration names. No link is followed that a container may have made.
@@ -163,6 +154,8 @@ pub fn save(usage: &Usage, neighbours: &Neighbours, reach: Reach) -> Result<Save
                     path,
                     mode: inode.metadata().mode() & 0o777,
                     owner: Some(inode.owner()),
+                    // A manifest cannot hold an earlier time.
+                    modified: inode.metadata().modified().ok().filter(|it| *it >= UNIX_EPOCH),
                     is_config: used.role == Role::Config,
                     content,
                 });
@@ -267,7 +260,7 @@ pub fn install(
     let (named, mut left_out) = (named(&usage, original), Vec::new());
     for file in files {
         match named.contains(&file.path) {
-            true => write(dir, &file.path, file)?,
+            true => file.write(dir, &file.path)?,
             false => left_out.push(Loss::new(home.join(&file.path), UNNAMED)),
         }
     }
@@ -462,8 +455,4 @@ fn named(usage: &Usage, original: &Path) -> BTreeSet<PathBuf> {
         path.starts_with("config") || path.starts_with("rootfs") || path.file_name().is_none()
     };
     own.filter(|path| !is_reserved(path)).collect()
-}
-
-fn write(dir: &Dir, path: &Path, file: &OwnFile) -> Result<()> {
-    Ok(dir.replace(path, &file.content, file.mode & 0o777, file.owner)?)
 }

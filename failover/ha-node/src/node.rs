@@ -121,6 +121,8 @@ pub struct Node {
     met_peers: Arc<AtomicBool>,
     /// The readings of the host that it shares with other resources.
     snapshots: Arc<SnapshotCache>,
+    /// See [`Node::refuse_addresses`].
+    foreign_addresses: Option<Arc<containers::AddressUsers>>,
 }
 
 /// Which of the costly facts are gathered.
@@ -200,6 +202,7 @@ impl Node {
                 },
                 waits: Arc::default(),
                 met_peers: Arc::default(),
+                foreign_addresses: None,
                 snapshots: Arc::default(),
             })
         });
@@ -280,6 +283,7 @@ impl Node {
             scope: self.scope.clone(),
             waits: Arc::default(),
             met_peers: Arc::clone(&self.met_peers),
+            foreign_addresses: self.foreign_addresses.clone(),
             snapshots: Arc::clone(&self.snapshots),
         }
     }

@@ -23,13 +23,21 @@ pub fn resolve_outside(path: &Path, mount: &Path) -> PathBuf {
 /// Like [`resolve`], but follows only the links that `follow` accepts. It gets each with its directory resolved.
 #[must_use]
 pub fn resolve_where(path: &Path, follow: &dyn Fn(&Path) -> bool) -> PathBuf {
-    walk(PathBuf::new(), path, follow, &mut 0)
+    resolve_with(path, &mut |step| {
+        follow(step).then(|| fs::read_link(step).ok()).flatten()
+    })
+}
+
+/// Like [`resolve`], but asks `read_link` for the target of each component, which it gets with its directory resolved.
+#[must_use]
+pub fn resolve_with(path: &Path, read_link: &mut dyn FnMut(&Path) -> Option<PathBuf>) -> PathBuf {
+    walk(PathBuf::new(), path, read_link, &mut 0)
 }
 
 fn walk(
     mut done: PathBuf,
     rest: &Path,
-    follow: &dyn Fn(&Path) -> bool,
+    read_link: &mut dyn FnMut(&Path) -> Option<PathBuf>,
     links: &mut u32,
 ) -> PathBuf {
     for part in rest.components() {
@@ -40,12 +48,11 @@ fn walk(
             Component::Normal(name) => {
                 done.push(name);
                 if *links < MAX_LINKS
-                    && follow(&done)
-                    && let Ok(target) = fs::read_link(&done)
+                    && let Some(target) = read_link(&done)
                 {
                     *links += 1;
                     done.pop();
-                    done = walk(done, &target, follow, links);
+                    done = walk(done, &target, read_link, links);
                 }
             }
         }

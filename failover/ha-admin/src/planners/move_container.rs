@@ -228,6 +228,11 @@ impl Planner<'_> {
                 );
             }
         }
+        let running = self.facts.containers.get(name).filter(|it| it.running());
+        if let Some(problem) = running.and_then(|it| it.planted_link.clone()) {
+            let remedy = "it could not start again".to_owned();
+            self.refuse(plan, Code::ContainerConfig, problem, remedy);
+        }
         if self.facts_there.containers.contains_key(name) && self.destination.obstacles.is_empty() {
             let problem = format!("the placement of {} has another one of this name", to.name);
             let remedy = "remove that with `failover remove-container`".to_owned();

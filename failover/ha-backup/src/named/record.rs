@@ -74,6 +74,7 @@ impl<T: AsRef<[u8]>> File<T> {
             mode: self.mode,
             uid,
             gid,
+            modified: None,
             paths: !content.contains(&0),
             content: Bytes(content.to_vec()),
         }

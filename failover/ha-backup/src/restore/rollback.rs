@@ -216,6 +216,7 @@ impl Present {
                 path: "config".into(),
                 mode: mode.unwrap_or(0o600),
                 owner: Some(old.owner()),
+                modified: None,
                 is_config: true,
                 content: config.to_bytes(),
             };
@@ -224,7 +225,7 @@ impl Present {
         for (path, file) in changes {
             let dir = home.create_dirs(path.parent().unwrap_or(Path::new("")), 0o755)?;
             let write = |spare: &Path| match &file {
-                Some(it) => Ok(dir.replace(spare, &it.content, it.mode & 0o777, it.owner)?),
+                Some(it) => Ok(it.write(&dir, spare)?),
                 None => Ok(()),
             };
             let place = (&dir, path.file_name().unwrap_or_default());

@@ -122,6 +122,11 @@ pub(crate) struct Swaps {
 }
 
 impl Swaps {
+    /// Each place, with the path of its new content.
+    pub(super) fn staged(&self) -> Vec<(&Path, &Path)> {
+        Vec::from_iter(self.all.iter().map(|it| (it.place.path(), it.spare.path())))
+    }
+
     /// Has `copy` create the new content of `name` under another name in `dir`, whose path must have no links. If it
     /// creates nothing, the place will be emptied.
     pub(super) fn prepare<T>(

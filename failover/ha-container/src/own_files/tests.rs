@@ -97,6 +97,7 @@ fn forged(path: &str) -> OwnFile {
         path: path.into(),
         mode: 0o644,
         owner: None,
+        modified: None,
         is_config: false,
         content: b"forged".into(),
     }
@@ -177,7 +178,7 @@ fn a_rollback_skips_and_reports_files_that_it_cannot_safely_overwrite() {
         let plan = Rollback::plan(&usage, &neighbours, &config, &files, true).unwrap();
         for (path, file) in &plan.changes {
             match file {
-                Some(file) => write(&home, path, file).unwrap(),
+                Some(file) => file.write(&home, path).unwrap(),
                 None => _ = home.remove(path).unwrap(),
             }
         }

@@ -292,6 +292,9 @@ pub struct ContainerFacts {
     /// Whether a restore or rollback has exchanged only some of its files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub half_restored: bool,
+    /// Describes a symbolic link that a container can have put in the way of one of its mounts. It is not started then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub planted_link: Option<String>,
     /// The MAC and IP addresses that its configuration fixes, each with its link.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<String>,
@@ -312,6 +315,7 @@ impl ContainerFacts {
             init_pid: None,
             kept_stopped: false,
             half_restored: false,
+            planted_link: None,
             addresses: Vec::new(),
             interface_faults: Vec::new(),
         }

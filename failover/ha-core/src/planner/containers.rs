@@ -37,6 +37,7 @@ impl<'a> Planner<'a> {
                 ),
             );
         }
+        self.refuse_planted_link(container);
         // A failed restart should leave the container running even if it was already down, so the
         // rollback starts it (the inverse of a stop). That is not needed with `only_if_ended`,
         // whose caller is a cluster manager that retries by itself.
@@ -106,6 +107,7 @@ impl<'a> Planner<'a> {
                 remedy,
             );
         }
+        self.refuse_planted_link(container);
         if self.is_kept_stopped(container) {
             self.add_rollback(0, &allow_start_action);
         }
@@ -199,6 +201,19 @@ impl<'a> Planner<'a> {
                     name: snapshot.name.clone(),
                 },
                 SUBVOLUME_DEADLINE,
+            );
+        }
+    }
+
+    fn refuse_planted_link(&mut self, container: &str) {
+        let facts = self.facts.containers.get(container);
+        if let Some(problem) = facts.and_then(|it| it.planted_link.as_ref()) {
+            let subject = format!("container {container}");
+            self.add_error(
+                Code::ContainerConfig,
+                subject,
+                problem,
+                "it cannot start until then",
             );
         }
     }

@@ -472,7 +472,10 @@ impl Planner<'_> {
             self.check_in_sync_with(drbd, &peer);
         }
         for (container, facts) in &self.facts.containers {
-            if let Some(problem) = facts.problem.as_ref().filter(|_| !facts.kept_stopped) {
+            let planted_link = facts.planted_link.as_ref().filter(|_| facts.running());
+            if let Some(problem) =
+                (facts.problem.as_ref().or(planted_link)).filter(|_| !facts.kept_stopped)
+            {
                 self.add_error(
                     Code::ContainerConfig,
                     format!("container {container}"),

@@ -7,6 +7,7 @@ use ha_core::model::facts::{ContainerFacts, Facts};
 use ha_core::model::request::Request;
 use ha_core::placement::{ContainerSpec, Resource};
 use ha_node::node::Node;
+use ha_node::node::containers::AddressUsers;
 
 use super::peer_checks::peer_facts;
 use crate::control::cluster::Cluster;
@@ -91,6 +92,20 @@ pub(super) fn addresses_in_use(
         )
     };
     conflicts.into_iter().map(refusal).collect()
+}
+
+/// The addresses of the containers that run in other stores.
+pub(super) fn addresses_of_other_stores(cluster: &Cluster, own: &str) -> AddressUsers {
+    let stores = cluster.placement().resources.iter();
+    let others = Vec::from_iter(stores.filter(|it| it.name != own && !it.containers.is_empty()));
+    let mut users = AddressUsers::new();
+    for (store, facts) in active_facts(cluster, &others) {
+        for (name, container) in facts.containers.iter().filter(|(_, it)| it.running()) {
+            let user = |address: &String| (address.clone(), (store.clone(), name.clone()));
+            users.extend(container.addresses.iter().map(user));
+        }
+    }
+    users
 }
 
 /// The facts of each store's active node. Peers are asked only about stores that DRBD does not show as stopped.

@@ -1,7 +1,7 @@
 //! Locks a resource, gathers its facts, completes them with what only others know, and plans. Single operations, boot,
 //! shutdown, a node's takeover and their dry runs all plan here, so that none of them skips a check.
 
-use super::addresses::addresses_in_use;
+use super::addresses::{addresses_in_use, addresses_of_other_stores};
 use super::attestation::ActivePeers;
 use super::peer_checks::{damaged_sources, disks_too_small};
 use super::perform::{complete_request, fencing_timeout, query_power};
@@ -63,6 +63,13 @@ pub(super) fn prepare(
         [] => ActivePeers::query(cluster, &[node.resource()], &request),
         _ => ActivePeers::default(),
     };
+    let is_by_operator = matches!(purpose, Purpose::Run) && !cluster.for_agent;
+    if request == Request::Start
+        && is_by_operator
+        && let Some(node) = node.host()
+    {
+        node.refuse_addresses(addresses_of_other_stores(cluster, &node.resource().name));
+    }
     reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
     let command = format!("{} {}", request.name(), node.resource().name);
     let lock = matches!(purpose, Purpose::Run).then(|| node.lock(&command));

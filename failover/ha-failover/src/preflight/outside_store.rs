@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ha_container::{MountEntry, OutsideMount, Usage, outside_mounts};
+use ha_container::{MountEntry, OutsideMount, Usage, outside_mounts, planted_links};
 use node_ops::shown;
 
 use super::{bounded, cache};
@@ -58,6 +58,10 @@ pub(super) fn of_placed_containers(resource: &Resource) -> Vec<Finding> {
         let placed = resource.containers.iter().filter(|it| !it.guest);
         let findings = placed.filter_map(|container| {
             let usage = Usage::read(&resource.lxcpath.join(&container.name)).ok()?;
+            // That link is reported by itself. Nobody should be advised to allow a path that a container has chosen.
+            if planted_links::find(&usage, &[]).is_some() {
+                return None;
+            }
             let mounts = usage.mounts().iter().cloned();
             Some(mounts_outside_store(
                 &container.name,

@@ -1,9 +1,11 @@
 //! The containers of the store.
 
+mod addresses;
 mod console;
 mod create;
 mod delete;
 mod health;
+pub mod mount_guard;
 mod stopped;
 pub(crate) mod usage;
 
@@ -14,8 +16,7 @@ use std::time::{Duration, Instant};
 
 use crate::node::Operation;
 use crate::state::owner;
-use ha_container::Usage;
-use ha_container::own_files::escaping_mount;
+use ha_container::{Usage, planted_links};
 use lxc_rs::{Container, ContainerName, LxcPath, Outcome, PreparedCall, StartOptions, State};
 
 use super::Node;
@@ -33,6 +34,7 @@ use ha_core::model::plan::Plan;
 use ha_core::placement::StartFailed;
 use ha_core::placement::{ContainerSpec, KILL};
 
+pub use addresses::AddressUsers;
 use console::ConsoleLog;
 pub use console::console_logs;
 pub use create::NewContainer;
@@ -70,10 +72,7 @@ impl Node {
                 };
                 facts.half_restored =
                     !facts.running() && ha_backup::is_half_restored(&self.resource.lxcpath, name);
-                // One that is about to start is refused then, so that it keeps no other from starting.
-                if facts.running() || facts.kept_stopped {
-                    facts.problem = escaping_mount(&usage).or(facts.problem.take());
-                }
+                facts.planted_link = planted_links::find(&usage, &[]);
                 facts.addresses = usage.static_addresses();
                 let layers = usage.rootfs().into_iter().flat_map(|it| it.layers());
                 let mut layers = Vec::from_iter(layers.map(node_ops::paths::resolve));
@@ -278,8 +277,10 @@ impl Operation<'_> {
         };
         let container = self.prepared_container(name)?;
         let usage = Usage::read(&container.dir()).ok();
-        if let Some(problem) = usage.as_ref().and_then(escaping_mount) {
-            return Err(failed(format!("container {name}: {problem}")));
+        let mut options = StartOptions::new();
+        if let Some(usage) = &usage {
+            options = mount_guard::guard(name, usage, &self.node.helper)?;
+            self.node.require_free_addresses(name, usage)?;
         }
         let epoch = match self.records.state.ledger() {
             Ok(ledger) => ledger.epoch,
@@ -290,7 +291,7 @@ impl Operation<'_> {
                 .map(|record| record.epoch)
                 .ok_or_else(|| failed(e.chain()))?,
         };
-        let options = StartOptions::new()
+        let options = options
             .env("FAILOVER_NODE", self.node.name.as_str())
             .env("FAILOVER_EPOCH", epoch.to_string())
             .ignored_rootfs_options()

@@ -10,7 +10,7 @@ use std::ffi::OsStr;
 use std::io::Write;
 use std::process::ExitCode;
 
-use ha_failover::drbd_helper::{CONFIRM, SCRUB, THAW};
+use ha_failover::drbd_helper::{CHECK_MOUNTS, CONFIRM, SCRUB, THAW};
 use node_ops::shown_lines;
 use tools::drbd_helper::INSTALLED;
 use tools::exit;
@@ -98,9 +98,11 @@ fn usage(event: Option<&OsStr>) -> Option<u8> {
 
 fn main() -> ExitCode {
     let event = std::env::args_os().nth(1);
-    let is_internal = event
-        .as_ref()
-        .is_some_and(|option| [CONFIRM, SCRUB, THAW].iter().any(|it| option == it));
+    let is_internal = event.as_ref().is_some_and(|option| {
+        [CHECK_MOUNTS, CONFIRM, SCRUB, THAW]
+            .iter()
+            .any(|it| option == it)
+    });
     if !is_internal && let Some(status) = usage(event.as_deref()) {
         return ExitCode::from(status);
     }
