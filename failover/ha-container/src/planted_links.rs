@@ -4,9 +4,9 @@
 //! A container can have made each link in a directory to which one can write, and in the data directories of the store, to
 //! which one may have written before. Such a link must not lead out of that directory.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
+use confined_fs::{Inode, Special};
 use node_ops::paths::resolve_with;
 use node_ops::{mounts, shown};
 
@@ -36,7 +36,11 @@ pub fn find_among<'a>(
             let rest = step.strip_prefix(place).ok()?;
             Some((rest.as_os_str().len(), new.iter().chain(rest).collect()))
         });
-        fs::read_link(replaced.min().map_or_else(|| step.to_owned(), |it| it.1)).ok()
+        let path: PathBuf = replaced.min().map_or_else(|| step.to_owned(), |it| it.1);
+        match Inode::without_links(&path).and_then(|it| it.special()) {
+            Ok(Some(Special::Link(target))) => Some(target),
+            _ => None,
+        }
     };
     let mut bounds = None;
     sources.into_iter().find_map(|source| {

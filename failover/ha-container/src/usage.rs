@@ -243,7 +243,8 @@ impl Usage {
             let address = value.to_str()?.split(['/', ' ']).next()?.to_lowercase();
             // liblxc replaces each `x` at random.
             let is_fixed = matches!(part, "hwaddr" | "ipv4.address" | "ipv6.address")
-                && !address.contains('x');
+                && !address.contains('x')
+                && !matches!(&*address, "0.0.0.0" | "::");
             let vlan = item("veth.vlan.id").or_else(|| item("vlan.id"));
             let vlan = vlan.map(|id| format!(" in VLAN {id}")).unwrap_or_default();
             let link = item("link").filter(|_| is_fixed)?;

@@ -253,7 +253,7 @@ impl Admin {
             let mut command = Command::new(&self.program);
             command.arg(format!("--node={name}")).args(&arguments);
             // It catches SIGTERM itself, because its children must not inherit that this is ignored.
-            return Host::open(name, None, ignoring("INT HUP", &command));
+            return Host::open(name, None, ignoring("INT HUP TSTP", &command));
         }
         let mut ssh = self.ssh_command(name);
         ssh.args(["-T", "failover"])
@@ -261,7 +261,7 @@ impl Admin {
         Host::open(
             name,
             Some(self.destination(name)),
-            ignoring("INT HUP TERM", &ssh),
+            ignoring("INT HUP TSTP TERM", &ssh),
         )
     }
 }

@@ -58,9 +58,16 @@ pub(super) fn of_placed_containers(resource: &Resource) -> Vec<Finding> {
         let placed = resource.containers.iter().filter(|it| !it.guest);
         let findings = placed.filter_map(|container| {
             let usage = Usage::read(&resource.lxcpath.join(&container.name)).ok()?;
-            // That link is reported by itself. Nobody should be advised to allow a path that a container has chosen.
-            if planted_links::find(&usage, &[]).is_some() {
-                return None;
+            // Nobody should be advised to allow a path that a container has chosen.
+            if let Some(problem) = planted_links::find(&usage, &[]) {
+                let subject = format!("container {}", container.name);
+                let remedy = "it cannot start until then";
+                return Some(vec![Finding::error(
+                    Code::ContainerConfig,
+                    subject,
+                    problem,
+                    remedy,
+                )]);
             }
             let mounts = usage.mounts().iter().cloned();
             Some(mounts_outside_store(

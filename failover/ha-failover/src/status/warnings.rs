@@ -86,12 +86,6 @@ pub(super) fn warnings(
             ),
         );
     }
-    for (container, seen) in facts.containers.iter().filter(|(_, it)| !it.kept_stopped) {
-        if let Some(why) = &seen.planted_link {
-            let text = format!("container {container} cannot start: {why}");
-            add(Code::ContainerConfig, text.into());
-        }
-    }
     if let Some(command) = &facts.interrupted_change {
         // Their arguments are not recorded, and they change nothing in the placement but containers.
         let alternative = match command.as_str() {

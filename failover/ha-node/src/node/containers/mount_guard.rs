@@ -7,7 +7,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
-use ha_container::{Place, Usage, planted_links};
+use ha_container::{Usage, planted_links};
 use lxc_rs::StartOptions;
 use node_ops::shown;
 
@@ -17,6 +17,8 @@ use ha_core::error::chain;
 
 /// The option with which the hook calls the helper for [`check`].
 pub const CHECK_MOUNTS: &str = "--check-mounts";
+/// liblxc's common configuration mounts from these, and only /dev/shm can have links of a container.
+const KERNEL: [&str; 3] = ["/dev", "/proc", "/sys"];
 /// The container may outlive the helper's package.
 const RUN_IF_INSTALLED: &str = r#"[ ! -x "$0" ] || exec "$0" "$@""#;
 
@@ -27,9 +29,12 @@ pub(super) fn guard(container: &str, usage: &Usage, helper: &Path) -> Performed<
         return Err(refusal(problem));
     }
     let mounts = usage.paths().iter().filter(|used| used.is_mount());
-    let data = mounts.filter(|used| usage.place(used) != Place::System);
-    let sources = Vec::from_iter(data.map(|used| used.path.as_os_str()));
-    if sources.is_empty() {
+    let sources = Vec::from_iter(mounts.map(|used| used.path.as_os_str()));
+    let is_the_kernels = |source: &&OsStr| {
+        KERNEL.iter().any(|dir| Path::new(source).starts_with(dir))
+            && !Path::new(source).starts_with("/dev/shm")
+    };
+    if sources.iter().all(is_the_kernels) {
         return Ok(StartOptions::new());
     }
     let detached = format!("{DETACHED}=1");
