@@ -75,20 +75,23 @@ impl Local {
 
     /// Ends the session. A container that its client has left stopped for a restore starts again, as it was or restored.
     pub(super) fn close(&mut self) {
-        for ((resource, name), hold) in std::mem::take(&mut self.holds) {
-            let Ok(node) = self.cluster().and_then(|it| it.node(&resource)) else {
-                continue;
-            };
+        // A start blocks while the store's I/O is suspended, so everything is released before the first.
+        let holds = std::mem::take(&mut self.holds);
+        self.unlock();
+        let released = holds.into_iter().filter_map(|((resource, name), hold)| {
+            let node = self.cluster().and_then(|it| it.node(&resource)).ok()?;
             let was_stopped = node.kept_stopped(&name);
             drop(hold);
+            Some((node, name, was_stopped))
+        });
+        for (node, name, was_stopped) in Vec::from_iter(released) {
             // A start that has failed leaves a marker of its own, and is not repeated.
             let is_due = was_stopped && !node.kept_stopped(&name);
             // Nobody reads an error, and `status` reports a container that is down.
             if node.operation().allow_start(&name).is_ok() && is_due {
-                let _ = self.operate(&resource, &Request::start_container(&name));
+                let _ = self.operate(&node.resource().name, &Request::start_container(&name));
             }
         }
-        self.unlock();
     }
 
     pub(super) fn unlock(&mut self) {
