@@ -202,6 +202,7 @@ pub use path::{ContainerName, LxcPath, global_config_item};
 pub use prepared::PreparedCall;
 pub use restore::RestoreOptions;
 pub use rootfs::Rootfs;
+pub use shift::IdShift;
 pub use snapshot::SnapshotOptions;
 pub use state::{Outcome, State, Unknown};
 pub use stats::{CpuStats, IoStats, MemoryStats, NetworkStats, Stats};

@@ -1,6 +1,7 @@
 //! Converts the owners of a root file system to those of an ID map.
 
 use std::collections::HashSet;
+use std::ffi::OsStr;
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
@@ -72,17 +73,9 @@ impl IdMap {
     /// Root.
     pub fn convert(&self, rootfs: impl AsFd, path: &Path) -> io::Result<()> {
         let root = Dir::from_fd(rootfs.as_fd().try_clone_to_owned()?, path);
-        let found = (OWNED_BY_ROOT.iter()).find_map(|path| root.inode(path).ok());
-        let Owner { user, group } = found.map(|inode| inode.owner()).unwrap_or_default();
-        let first = |id| if id >= FIRST_SUBORDINATE { id } else { 0 };
-        let shift = Shift {
-            from: Owner {
-                user: first(user),
-                group: first(group),
-            },
-            to: self,
-        };
-        if self.is_empty() && shift.from == Owner::default() {
+        let owner_of = |path: &str| Some(root.inode(path).ok()?.owner());
+        let shift = IdShift::new(self, |path| owner_of(path).map(|it| (it.user, it.group)));
+        if shift.is_identity() {
             return Ok(());
         }
         for change in [false, true] {
@@ -123,19 +116,59 @@ fn device_refused(path: &Path) -> io::Error {
     confined_fs::Error::new(Path::new("/").join(path), cause).into()
 }
 
-struct Shift<'a> {
+/// The conversion of [`IdMap::convert`] for single IDs, with which a program can give files their owners as it creates them.
+#[derive(Clone, Copy, Debug)]
+pub struct IdShift<'a> {
     /// The IDs that root has in the files.
     from: Owner,
     to: &'a IdMap,
 }
 
-impl Shift<'_> {
-    fn user(&self, id: u32) -> io::Result<u32> {
+impl<'a> IdShift<'a> {
+    /// `owner_of` returns the user and group of `etc` or another entry of the root directory, or with `""` those of
+    /// that directory. They tell whether the files are shifted already.
+    pub fn new(to: &'a IdMap, owner_of: impl Fn(&str) -> Option<(u32, u32)>) -> Self {
+        let found = OWNED_BY_ROOT.into_iter().find_map(owner_of);
+        let first = |id| if id >= FIRST_SUBORDINATE { id } else { 0 };
+        let (user, group) = found.map_or((0, 0), |(user, group)| (first(user), first(group)));
+        let from = Owner { user, group };
+        Self { from, to }
+    }
+
+    fn is_identity(&self) -> bool {
+        self.to.is_empty() && self.from == Owner::default()
+    }
+
+    /// The host's ID for a user of the files.
+    ///
+    /// # Errors
+    ///
+    /// If the map lacks it.
+    pub fn user(&self, id: u32) -> io::Result<u32> {
         self.id("user", id, self.from.user, IdMap::user)
     }
 
-    fn group(&self, id: u32) -> io::Result<u32> {
+    /// The same for a group.
+    ///
+    /// # Errors
+    ///
+    /// If the map lacks it.
+    pub fn group(&self, id: u32) -> io::Result<u32> {
         self.id("group", id, self.from.group, IdMap::group)
+    }
+
+    /// The new value of an ACL or of a file's capabilities; `None` for an extended attribute that stays as it is.
+    ///
+    /// # Errors
+    ///
+    /// If the map lacks an ID in it, or the capabilities are of an unknown revision.
+    pub fn xattr(&self, name: &OsStr, value: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        match name.as_bytes() {
+            _ if self.is_identity() => Ok(None),
+            b"security.capability" => self.capability(value).map(Some),
+            b"system.posix_acl_access" | b"system.posix_acl_default" => self.acl(value).map(Some),
+            _ => Ok(None),
+        }
     }
 
     /// Lower IDs than root's are those of files that the host has put into a shifted tree.
@@ -163,13 +196,7 @@ impl Shift<'_> {
             let (user, group) = (self.user(user)?, self.group(group)?);
             let mut xattrs = Vec::new();
             for (name, value) in &old {
-                xattrs.push(match name.as_bytes() {
-                    b"security.capability" => (name.clone(), self.capability(value)?),
-                    b"system.posix_acl_access" | b"system.posix_acl_default" => {
-                        (name.clone(), self.acl(value)?)
-                    }
-                    _ => continue,
-                });
+                xattrs.extend(self.xattr(name, value)?.map(|new| (name.clone(), new)));
             }
             Ok((Owner { user, group }, xattrs))
         };

@@ -24,6 +24,8 @@ const COMPRESSION: &str = "btrfs.compression";
 #[derive(Debug)]
 pub struct Inode {
     handle: File,
+    /// Whether the handle is open for I/O. Otherwise most calls need its path in `/proc`, which is slower.
+    is_open: bool,
     pub(crate) metadata: Metadata,
     path: PathBuf,
 }
@@ -40,8 +42,22 @@ impl Inode {
         let metadata = handle.metadata().at(&path)?;
         Ok(Self {
             handle,
+            is_open: false,
             metadata,
             path,
+        })
+    }
+
+    /// Takes a file that is open for reading or writing. `path` is for messages.
+    ///
+    /// # Errors
+    ///
+    /// The system's.
+    pub fn of_file(file: File, path: PathBuf) -> Result<Self> {
+        let inode = Self::new(file.into(), path)?;
+        Ok(Self {
+            is_open: true,
+            ..inode
         })
     }
 
@@ -124,7 +140,12 @@ impl Inode {
         if self.metadata.is_symlink() {
             return Ok(());
         }
-        fs::chmod(self.by_descriptor(), Mode::from_raw_mode(mode & 0o7777)).at(&self.path)
+        let mode = Mode::from_raw_mode(mode & 0o7777);
+        match self.is_open {
+            true => fs::fchmod(&self.handle, mode),
+            false => fs::chmod(self.by_descriptor(), mode),
+        }
+        .at(&self.path)
     }
 
     /// Sets the times of the last access and the last modification.
@@ -137,7 +158,11 @@ impl Inode {
             last_access: spec(accessed),
             last_modification: spec(modified),
         };
-        fs::utimensat(CWD, self.by_descriptor(), &times, AtFlags::empty()).at(&self.path)
+        match self.is_open {
+            true => fs::futimens(&self.handle, &times),
+            false => fs::utimensat(CWD, self.by_descriptor(), &times, AtFlags::empty()),
+        }
+        .at(&self.path)
     }
 
     /// Its extended attributes, which include ACLs and capabilities.
