@@ -6,6 +6,7 @@
 
 mod agents;
 pub mod command;
+mod ipmitool;
 mod run;
 
 use std::os::unix::fs::MetadataExt;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use node_ops::program::{self, Ended};
 
+use super::ipmitool;
 use crate::single_flight::SingleFlight;
 use ha_core::error::{Error, ErrorKind, Result};
 use ha_core::human;
@@ -30,6 +31,8 @@ pub(crate) struct Invocation {
 struct Call {
     argv: Vec<Secret>,
     input: Secret,
+    /// For an agent that runs `ipmitool`: the script that has the password, and the input without that.
+    ipmitool: Option<(Secret, Secret)>,
     deadline: Duration,
 }
 
@@ -61,10 +64,14 @@ impl Invocation {
             )
             .remedy("add one with `failover enable fencing --agent ...`")
         };
+        let mut ipmitool = None;
         let (argv, input, redactor) = match fence {
             Fence::Agent { nodes, .. } => {
                 let device = nodes.get(node).ok_or_else(no_device)?;
-                let (input, redactor) = agent_input(device, action, node)?;
+                let (mut parameters, redactor) = agent_parameters(device, action, node)?;
+                let input = agent_input(&parameters);
+                ipmitool = ipmitool::take_password(&device.agent, &mut parameters)
+                    .map(|script| (script, agent_input(&parameters)));
                 (
                     vec![Secret::new(device.agent.to_string_lossy())],
                     input,
@@ -95,6 +102,7 @@ impl Invocation {
             call: Call {
                 argv,
                 input,
+                ipmitool,
                 deadline: fence.deadline(),
             },
             redactor,
@@ -166,13 +174,21 @@ impl Invocation {
         let Call {
             argv,
             input,
+            ipmitool,
             deadline,
         } = &self.call;
+        // Fencing must also work on a host that forbids executable files in memory.
+        let script = (ipmitool.as_ref())
+            .and_then(|(text, input)| Some((ipmitool::Script::new(text).ok()?, input)));
+        let input = match &script {
+            Some((script, input)) => format!("{}ipmitool_path={}\n", input.expose(), script.path()),
+            None => input.expose().to_owned(),
+        };
         let mut argv = argv.iter().map(Secret::expose);
         let mut command = Command::new(argv.next().ok_or("is empty")?);
         // Deprecation warnings would bury the error of a Python agent.
         command.env("PYTHONWARNINGS", "ignore");
-        let ran = program::run_with_input(command.args(argv), input.expose().as_bytes(), *deadline)
+        let ran = program::run_with_input(command.args(argv), input.as_bytes(), *deadline)
             .map_err(|e| format!("cannot be run: {e}"))?;
         let said = match ran.said.as_str() {
             "" => String::new(),
@@ -200,12 +216,11 @@ impl Invocation {
     }
 }
 
-/// The standard input of a fence agent: one `name=value` per line.
-fn agent_input(
-    device: &FenceDevice,
+fn agent_parameters<'d>(
+    device: &'d FenceDevice,
     action: FenceAction,
     node: &str,
-) -> Result<(Secret, Redactor)> {
+) -> Result<(BTreeMap<&'d str, Secret>, Redactor)> {
     let mut redactor = Redactor::default();
     let mut values = BTreeMap::from([
         ("action", Secret::new(action.name())),
@@ -233,8 +248,13 @@ fn agent_input(
         redactor.add(&secret);
         values.insert(name, secret);
     }
+    Ok((values, redactor))
+}
+
+/// The standard input of a fence agent: one `name=value` per line.
+fn agent_input(parameters: &BTreeMap<&str, Secret>) -> Secret {
     let mut input = String::new();
-    for (name, value) in &values {
+    for (name, value) in parameters {
         let value = value.expose();
         // The agents' library removes one pair of double quotes.
         let quote = if value.starts_with('"') && value.ends_with('"') {
@@ -244,5 +264,5 @@ fn agent_input(
         };
         input.extend([name, "=", quote, value, quote, "\n"]);
     }
-    Ok((Secret::new(input), redactor))
+    Secret::new(input)
 }
