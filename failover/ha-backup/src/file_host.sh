@@ -23,7 +23,24 @@ containers() {
     cd "$dir" && ls >/dev/null || exit
     set +f
     for name in *; do
-        [ ! -d "$name" ] || [ -h "$name" ] || printf '%s/\n' "$name"
+        [ ! -d "$name" ] || [ -h "$name" ] || is_foreign "$name" || printf '%s/\n' "$name"
+    done
+}
+
+is_backup_file() {
+    case $1 in
+    */*) return 1 ;;
+    [0-9]*T*Z*.stream | [0-9]*T*Z.config | [0-9]*T*Z.removed | .[0-9]*T*Z.*.new | restore-test.json) ;;
+    *) return 1 ;;
+    esac
+}
+
+# Whether a directory has files, of which none belongs to a backup.
+is_foreign() {
+    set -- "$1"/*
+    [ -e "$1" ] || return 1
+    for file; do
+        ! is_backup_file "${file##*/}" || return 1
     done
 }
 
@@ -37,6 +54,7 @@ list() {
 files() {
     cd "$1" && ls >/dev/null || exit
     set +f
+    ! is_foreign . || return 0
     list .[0-9]* && list restore-test.json || exit
     if [ "$2" -gt 1 ]; then
         list "$2"?T*
@@ -115,18 +133,24 @@ commit() {
 adopt() {
     from=${dir%/*}/$1/${2##*/}
     if [ -h "$from" ] || [ -h "$2" ]; then fail "$from or $2 is a symbolic link"; fi
-    cd "$from" && mkdir -p "$dir" || exit
+    cd "$from" || exit
     set +f
-    rm -f ./*Z.removed
-    if [ ! -e "$2" ]; then
+    ! is_foreign . || fail "$from has no backups"
+    mkdir -p "$dir" && rm -f [0-9]*T*Z.removed || exit
+    has_others=
+    for name in * .[!.]* ..?*; do
+        { [ ! -e "$name" ] && [ ! -h "$name" ]; } || is_backup_file "$name" || has_others=yes
+    done
+    if [ ! -e "$2" ] && [ -z "$has_others" ]; then
         mv "$from" "$2"
         return
     fi
-    for name in *Z*.stream *Z.config; do
+    mkdir -p "$2" || exit
+    for name in [0-9]*T*Z*.stream [0-9]*T*Z.config; do
         [ ! -e "$name" ] || [ ! -e "$2/$name" ] || fail "$2/$name already exists"
     done
     # In this order, a prune after an interruption takes none of the moved files for a leftover.
-    for name in *Z.stream *Z.*.stream *Z.config; do
+    for name in [0-9]*T*Z.stream [0-9]*T*Z.*.stream [0-9]*T*Z.config; do
         [ ! -e "$name" ] || mv "$name" "$2/" || exit
     done
     rm -f restore-test.json
@@ -142,11 +166,7 @@ is_confined() {
     case $verb in begin | get | sum) set -- "${path#*/}" ;; *) set -- ;; esac
     # shellcheck disable=SC2086 # split into words
     for name in "$@" $names; do
-        case $name in
-        */*) return 1 ;;
-        [0-9]*T*Z*.stream | [0-9]*T*Z.config | [0-9]*T*Z.removed | .[0-9]*T*Z.*.new | restore-test.json) ;;
-        *) return 1 ;;
-        esac
+        is_backup_file "$name" || return 1
     done
 }
 
