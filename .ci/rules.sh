@@ -34,12 +34,12 @@ rules() {
         inside && /unsafe *([{]|impl)/ { found() }
         $0 == end { inside = 0 }' '*.rs' || failed=1
     # A step that has timed out must start no further change, so all changes pass through one function.
-    # The detached helper's exchange runs no step.
+    # The detached helper's exchange and a shell run no step.
     forbid 'a step changes something without Operation::change' '
         FNR == 1 { p1 = p2 = p3 = "" }
         !tests && /(mounts::(mount_btrfs|(try_)?unmount|mkfs_btrfs(_with)?)|modules::(load|set_parameter)|partitions::(create_single|grow)|drbd_md::(create|wipe|apply_activity_log|move_after_grow)|arp::announce|btrfs_ops::(delete_path|delete_nested_path|resize)|files::(make_dir|open)|fs::remove_file)\(|\.(snapshot_path|snapshot_nested|commit|shutdown|write_ledger|secondary)\(|container\.(start|stop)\(|drbd\.run\(|record\.write\(|owner::write\(/ &&
             ($0 p1 p2 p3) !~ /(change|tidy)\(/ { found() }
-        { p3 = p2; p2 = p1; p1 = $0 }' 'failover/ha-node/src/node/*.rs' ':!failover/ha-node/src/node/'{armed,confirmation/exchange}.rs || failed=1
+        { p3 = p2; p2 = p1; p1 = $0 }' 'failover/ha-node/src/node/*.rs' ':!failover/ha-node/src/node/'{armed,confirmation/exchange,containers/shells}.rs || failed=1
     forbid 'ha-core plans and executes without access to the host' \
         '!tests && /(^|[^_a-z])(fs|process|net|env)::[a-zA-Z{]/ && !/net::\{?(Ip|SocketAddr)|process::id/ { found() }' \
         'failover/ha-core/src/'{model,planner,exec,event}'*.rs' ':!failover/ha-core/src/model/records/'{maintenance/file,lock/process}.rs || failed=1

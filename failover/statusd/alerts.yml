@@ -72,6 +72,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.resource }}: less than 5 % of its file system is free."
+      - alert: ContainerDiskFull
+        expr: ha_failover_container_disk_bytes / ha_failover_container_disk_limit_bytes >= 0.9 unless ha_failover_container_kept_stopped
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.resource }}: container {{ $labels.container }} has used 90 % of its disk limit."
       - alert: StoreDeviceErrors
         expr: ha_failover_store_device_errors == 1
         labels: {severity: warning}

@@ -10,7 +10,7 @@ use ha_failover::placement::Timing;
 use crate::base::ssh::quoted;
 use crate::protocol::{EtcdLogin, call};
 use crate::session::hosts::Hosts;
-use certificates::Certificates;
+use certificates::{Certificates, Identity};
 
 pub(crate) const UNIT: &str = "ha-failover-etcd.service";
 const DIR: &str = "/etc/ha-failover-etcd";
@@ -51,6 +51,14 @@ pub(crate) fn remove_script() -> String {
 pub(crate) fn remove_own_script<'a>(nodes: impl Iterator<Item = (&'a str, SocketAddr)>) -> String {
     let entries = Vec::from_iter(nodes.map(|(name, at)| quoted(&format!("{name}=https://{at}"))));
     script(&format!("remove_if_listed {}", entries.join(" ")))
+}
+
+pub(crate) fn trust_script(authorities: &str) -> String {
+    script(&format!("trust {}", quoted(authorities)))
+}
+
+pub(crate) fn certify_script(Identity { certificate, key }: &Identity) -> String {
+    script(&format!("certify {} {}", quoted(certificate), quoted(key)))
 }
 
 pub(crate) fn settle_script() -> String {

@@ -16,6 +16,7 @@ pub(crate) mod remove_store;
 pub(crate) mod replace_disk;
 pub(crate) mod replace_node;
 pub(crate) mod restore;
+pub(crate) mod retire_keys;
 pub(crate) mod set_container;
 pub(crate) mod steps;
 pub(crate) mod support_bundle;

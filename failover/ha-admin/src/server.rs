@@ -83,7 +83,12 @@ pub fn serve(
 
 fn handle(local: &mut Local, call: Call) -> Result<String> {
     match call {
-        Call::Facts(call) => answer(call, |it| local.facts(&it.resource, it.removing.as_deref())),
+        Call::Facts(call) => answer(call, |it| match it.removing.as_deref() {
+            Some(name) if it.only_root => {
+                local.facts_with(&it.resource, |node| node.ask_users_of_root(name))
+            }
+            removing => local.facts(&it.resource, removing),
+        }),
         Call::Drbd(call) => answer(call, |it| local.drbd(&it.resource)),
         Call::Operate(call) => answer(call, |it| {
             local.operate(&it.resource, &it.request).map(drop)
@@ -91,20 +96,17 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         Call::Command(call) => answer(call, |it| local.command(&it.arguments, it.timeout)),
         Call::ContainerHost(call) => answer(call, |_| container::host()),
         Call::ReadExport(call) => answer(call, |call::ReadExport(new)| {
-            local
-                .cluster()
-                .and_then(|cluster| container::export::read(&cluster, &new))
+            let archive = local.archive(&new)?;
+            container::export::read(&local.cluster()?, &new, archive.as_deref())
         }),
         Call::InspectContainer(call) => answer(call, |call::InspectContainer(new)| {
-            local
-                .cluster()
-                .and_then(|cluster| container::inspect(&cluster, &new))
+            let archive = local.archive(&new)?;
+            container::inspect(&local.cluster()?, &new, archive.as_deref())
         }),
         Call::BuildContainer(call) => answer(call, |call::BuildContainer(new)| {
-            local.cluster().and_then(|cluster| {
-                SuspensionWatch::new(cluster.node(&new.resource)?)
-                    .run(move || container::build(&cluster, &new))
-            })
+            let (archive, cluster) = (local.archive(&new)?, local.cluster()?);
+            SuspensionWatch::new(cluster.node(&new.resource)?)
+                .run(move || container::build(&cluster, &new, archive.as_deref()))
         }),
         Call::FinishContainer(call) => answer(call, |it| {
             backups::release(local, &it.resource, &it.name)?;
@@ -225,6 +227,8 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         Call::SetLimits(call) => answer(call, |it| {
             container::limits::set(local, &it.resource, &it.name, &it.limits)
         }),
+        Call::CountUsage(call) => answer(call, |it| container::limits::count(local, &it.resource)),
+        Call::StopForMove(call) => answer(call, |it| migration::mark_stop(local, it)),
         Call::Tick(call) => answer(call, |call::Tick(ticks)| examination::tick(local, ticks)),
         Call::StoreContents(call) => answer(call, |it| store::contents(local, &it.resource)),
         Call::OutgoingMoves(call) => answer(call, |it| store::outgoing_moves(local, &it.resource)),

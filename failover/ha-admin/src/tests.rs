@@ -90,7 +90,7 @@ pub(crate) fn healthy() -> Survey {
             offers: ContainerHost {
                 reads_exports: true,
                 bridges: vec!["br0".into()],
-                first_ids: None,
+                first_ids: Some((1_000_000, 1_000_000)),
                 is_confined: true,
             },
             named: Default::default(),
@@ -619,9 +619,9 @@ fn replacing_a_disk_or_node_is_refused_without_a_healthy_source_replica() {
     );
     let mut node = ReplaceNode::new("b");
     node.disks.insert("r0".into(), "/dev/sdc".into());
-    check(|survey| node.plan_from(survey, None), common);
+    check(|survey| node.plan_from(survey, None, None), common);
     check(
-        |survey| node.plan_from(survey, None),
+        |survey| node.plan_from(survey, None, None),
         &[
             (
                 |s| s.facts(0).drbd.as_mut().unwrap().peers.clear(),

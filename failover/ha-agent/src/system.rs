@@ -107,6 +107,7 @@ impl System {
                 },
                 exits,
                 notify,
+                quotas_checked: Arc::default(),
             },
             running: Arc::default(),
             operations: Workers::new("ha-operate"),

@@ -4,7 +4,8 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
-use btrfs_ops::{Content, SubvolId, Subvolume, SubvolumeInfo, origin};
+use bounded_read::Limit;
+use btrfs_ops::{Content, SendOptions, SubvolId, Subvolume, SubvolumeInfo, origin};
 
 use crate::error::Result;
 use crate::survey::{Surveys, identity};
@@ -14,6 +15,17 @@ const HOLDERS: usize = 8;
 const ATTEMPTS: usize = 3;
 /// A parent must have at least this fraction of the data.
 const WORTHWHILE: u64 = 32;
+
+/// Compressed data is sent as it is, so that the copy takes no more of the store and of a disk limit than the original.
+pub(crate) fn send_options(parent: Option<SubvolId>) -> SendOptions {
+    // Linux 6.0 has added that.
+    let version = bounded_read::read("/sys/fs/btrfs/features/send_stream_version", Limit::KERNEL);
+    let options = match version.is_ok_and(|it| it.trim_ascii() != b"1") {
+        true => SendOptions::new().compressed(),
+        false => SendOptions::new(),
+    };
+    parent.into_iter().fold(options, SendOptions::parent)
+}
 
 /// The subvolumes of one snapshot that the receiver has.
 #[derive(Default)]

@@ -403,6 +403,7 @@ impl RestorePoint {
             flags: &manifest.flags,
             quota: &manifest.quota,
             nested: &manifest.nested,
+            may_refuse: false,
         };
         if let Some(present) = present {
             let seal = |dir: &Dir, name: &Path| {

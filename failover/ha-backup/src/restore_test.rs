@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use ha_container::{Usage, parent_cgroup};
 use lxc_rs::{AttachCommand, Container, ContainerName, LxcPath, StartOptions};
 use node_ops::shown;
 
@@ -204,6 +205,7 @@ fn start_and_run(
     let container = Container::open(&lxcpath, name.as_str())?;
     // The same options with which the original starts.
     let options = StartOptions::new().ignored_rootfs_options();
+    let options = parent_cgroup::join(&Usage::read(&container.dir())?, options);
     let tested = (|| -> Result<()> {
         container.start(&options, timeout)?.done()?;
         let output = container

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use btrfs_ops::{Relation, SendOptions, SendPlan, Subvolume, SubvolumeInfo, Unusable};
+use btrfs_ops::{Relation, SendPlan, Subvolume, SubvolumeInfo, Unusable};
 use jiff::tz::TimeZone;
 use node_ops::shown;
 
@@ -12,7 +12,7 @@ use crate::error::{At, Context, Error, Result, ensure, error};
 use crate::event::{Event, Observer, observe_send};
 use crate::inventory::{Source, Stored};
 use crate::known_targets::KnownTargets;
-use crate::layers::Layers;
+use crate::layers::{Layers, send_options};
 use crate::layout::{CONFIG_LIMIT, config_path, part_name, snapshot_time};
 use crate::lineage::Lineage;
 use crate::manifest::Manifest;
@@ -335,9 +335,7 @@ impl Sender<'_> {
             None => layers.parent(name, info, &mut self.surveys)?,
         };
         let parent = parent.filter(|id| self.source.is_parent_on(*id, &self.stored));
-        let options = parent
-            .into_iter()
-            .fold(SendOptions::new(), SendOptions::parent);
+        let options = send_options(parent);
         let send = |options: &_| {
             self.target
                 .store(self.container, name, config, &snapshot, options)

@@ -5,13 +5,12 @@ use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
 
 use bounded_read::Limit;
-use btrfs_ops::SendOptions;
 use node_ops::shown;
 use serde::Serialize;
 
 use crate::catalogue::entries_named;
 use crate::error::{At, Error, Result, error};
-use crate::layers::Layers;
+use crate::layers::{Layers, send_options};
 use crate::layout::{CONFIG, STREAM, TEST_RECORD, is_component_name, snapshot_time};
 use crate::pieces::Pieces;
 use crate::receive::receive;
@@ -165,9 +164,7 @@ fn open(
     let info = subvolume.info()?;
     let parent = layers.parent(stem, &info, surveys)?;
     layers.add(stem, &info);
-    let options = parent
-        .into_iter()
-        .fold(SendOptions::new(), SendOptions::parent);
+    let options = send_options(parent);
     Ok(Some(Box::new(subvolume.send(&options)?)))
 }
 

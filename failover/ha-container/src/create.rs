@@ -6,6 +6,7 @@ use std::time::Duration;
 use confined_fs::Dir;
 use lxc_rs::{Container, CreateSpec, IdMap, LxcPath, Outcome};
 
+use crate::Archive;
 use crate::error::Result;
 use crate::import::Import;
 use crate::subvolumes::wait_for_space;
@@ -19,8 +20,8 @@ const CLEANING: Duration = Duration::from_secs(60);
 pub enum Source<'a> {
     /// A directory tree: see [`Import::directory`].
     Directory(&'a Path),
-    /// A tar archive: see [`Import::archive`].
-    Archive(&'a Path),
+    /// A tar archive: see [`Import::archive`]. Its files get the owners that they have under the map as they are unpacked.
+    Archive(&'a Archive, &'a IdMap),
 }
 
 /// The filled root file system of a new container, in which everything is still writable.
@@ -30,6 +31,8 @@ pub struct NewRootfs {
     dir: Dir,
     /// `None` after a template, which leaves nothing to seal.
     import: Option<Import>,
+    /// The files have their owners, and the devices are dropped.
+    is_converted: bool,
 }
 
 impl NewRootfs {
@@ -52,9 +55,14 @@ impl NewRootfs {
             let dir = Dir::open(path)?;
             let import = Some(match source {
                 Source::Directory(source) => Import::directory(source, &dir, deadline)?,
-                Source::Archive(source) => Import::archive(source, &dir, deadline)?,
+                Source::Archive(source, map) => Import::unpack(source, Some(map), &dir, deadline)?,
             });
-            adapt(filled.insert(Self { dir, import }))
+            let is_converted = matches!(source, Source::Archive(..));
+            adapt(filled.insert(Self {
+                dir,
+                import,
+                is_converted,
+            }))
         });
         match Container::create(lxcpath, spec, deadline) {
             Ok(Outcome::Done(_)) => Ok(Outcome::Done(
@@ -74,7 +82,11 @@ impl NewRootfs {
 
     /// Takes a root file system that a template has filled.
     pub fn of_template(dir: Dir) -> Self {
-        Self { dir, import: None }
+        Self {
+            dir,
+            import: None,
+            is_converted: false,
+        }
     }
 
     /// Deletes the imported device nodes that an unprivileged container cannot have.
@@ -83,7 +95,8 @@ impl NewRootfs {
     ///
     /// As [`Import::drop_devices`].
     pub fn drop_devices(&mut self) -> Result<()> {
-        (self.import.as_mut()).map_or(Ok(()), |import| import.drop_devices(&self.dir))
+        let import = self.import.as_mut().filter(|_| !self.is_converted);
+        import.map_or(Ok(()), |import| import.drop_devices(&self.dir))
     }
 
     /// Gives each file the owner that it has under `map`, also if the source's owners were shifted already.
@@ -92,7 +105,10 @@ impl NewRootfs {
     ///
     /// As [`IdMap::convert`].
     pub fn convert_owners(&self, map: &IdMap) -> Result<()> {
-        Ok(map.convert(&self.dir, Path::new("/"))?)
+        if !self.is_converted {
+            map.convert(&self.dir, Path::new("/"))?;
+        }
+        Ok(())
     }
 
     /// Sets what forbids changes, and describes what the copy lacks.

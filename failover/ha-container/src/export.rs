@@ -6,7 +6,7 @@ mod settings;
 
 use std::path::Path;
 
-use crate::archive::survey::{Description, Survey};
+use crate::archive::survey::{Archive, Description};
 use crate::error::Result;
 pub use settings::Export;
 
@@ -17,21 +17,30 @@ impl Export {
     ///
     /// If the archive cannot be read, its settings are damaged, or it holds a virtual machine or a storage driver's image.
     pub fn read(archive: &Path) -> Result<Option<Self>> {
-        Ok(match Survey::of(archive)?.description {
+        Archive::survey(archive)?.export()
+    }
+}
+
+impl Archive {
+    /// Its settings; `None` if it has none.
+    ///
+    /// # Errors
+    ///
+    /// If they are damaged.
+    pub fn export(&self) -> Result<Option<Export>> {
+        Ok(match &self.description {
             Some(Description::Proxmox {
                 config,
                 has_firewall,
                 is_first,
             }) => {
-                let mut export = proxmox::convert(&String::from_utf8_lossy(&config), has_firewall);
+                let mut export = proxmox::convert(&String::from_utf8_lossy(config), *has_firewall);
                 if !is_first {
                     export.withhold_privileges();
                 }
                 Some(export)
             }
-            Some(Description::Incus(yaml)) => {
-                Some(incus::convert(&String::from_utf8_lossy(&yaml))?)
-            }
+            Some(Description::Incus(yaml)) => Some(incus::convert(&String::from_utf8_lossy(yaml))?),
             None => None,
         })
     }

@@ -23,6 +23,9 @@ const HARMLESS: [(u32, u32); 10] = [
     (10, 229),
 ];
 
+pub(crate) const DEVICE_DROPPED: &str =
+    "a device node, which an unprivileged container cannot have; bind it with lxc.mount.entry";
+
 /// Gives a container's directory the mode and owner that liblxc does: 0770, and with an ID map the container's root. Other
 /// users of the host then cannot reach the set-user-ID programs in it.
 ///
@@ -88,9 +91,9 @@ pub(crate) fn remove_unless(rootfs: &Dir, stays: fn(&Path, &Special) -> bool) ->
             .map(drop)
     };
     let removed = each_device(rootfs, stays, remove)?.into_iter();
-    let why =
-        "a device node, which an unprivileged container cannot have; bind it with lxc.mount.entry";
-    Ok(removed.map(|path| Loss::new(path, why)).collect())
+    Ok(removed
+        .map(|path| Loss::new(path, DEVICE_DROPPED))
+        .collect())
 }
 
 fn each_device(

@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use btrfs_ops::{Access, Subvolume, filesystem_info};
 use confined_fs::{Destination, Dir, Entry, Locks, Loss, Special};
+use lxc_rs::IdMap;
 use node_ops::mounts;
 use node_ops::paths::resolve;
 
-use crate::archive;
+use crate::archive::{self, survey::Archive};
 use crate::bytes::Bytes;
 use crate::error::Result;
 use crate::exposure;
@@ -77,8 +78,19 @@ impl Import {
     ///
     /// As [`directory`](Self::directory); also if the archive is damaged or truncated, or has `..` in a path.
     pub fn archive(source: &Path, rootfs: &Dir, deadline: Duration) -> Result<Self> {
+        Self::unpack(&Archive::survey(source)?, None, rootfs, deadline)
+    }
+
+    /// The same. With a `map`, each file gets its owner on the host at once.
+    pub(crate) fn unpack(
+        source: &Archive,
+        map: Option<&IdMap>,
+        rootfs: &Dir,
+        deadline: Duration,
+    ) -> Result<Self> {
         let mut filler = Filler::new(rootfs, deadline);
-        let (locks, lost) = archive::unpack(source, rootfs, &mut |bytes| filler.reserve(bytes))?;
+        let (locks, lost) =
+            archive::unpack(source, map, rootfs, &mut |bytes| filler.reserve(bytes))?;
         Ok(Self {
             locks,
             subvolumes: Vec::new(),
@@ -121,6 +133,7 @@ impl Import {
 struct Filler<'a> {
     budget: Budget<'a>,
     end: Option<Instant>,
+    writes: u64,
     /// Those of the source.
     quotas: Quotas,
     subvolumes: Vec<Properties>,
@@ -131,6 +144,7 @@ impl<'a> Filler<'a> {
         Self {
             budget: Budget::new(rootfs),
             end: Instant::now().checked_add(deadline),
+            writes: 0,
             quotas: Quotas::default(),
             subvolumes: Vec::new(),
         }
@@ -166,7 +180,9 @@ impl Destination for Filler<'_> {
     }
 
     fn reserve(&mut self, bytes: u64) -> io::Result<()> {
-        if self.end.is_some_and(|end| Instant::now() > end) {
+        // Reading the clock is a system call on some machines.
+        self.writes += 1;
+        if self.writes % 16 == 1 && self.end.is_some_and(|end| Instant::now() > end) {
             return Err(io::Error::new(
                 io::ErrorKind::TimedOut,
                 "not copied before the deadline; raise it",

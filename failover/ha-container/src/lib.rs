@@ -3,6 +3,7 @@
 mod archive;
 mod bytes;
 pub mod create;
+pub mod disk_limits;
 mod error;
 pub mod export;
 pub mod exposure;
@@ -13,6 +14,7 @@ pub mod migration;
 mod mount;
 mod outside;
 pub mod own_files;
+pub mod parent_cgroup;
 pub mod planted_links;
 mod settings;
 mod space;
@@ -20,6 +22,7 @@ pub mod subvolumes;
 mod usage;
 pub mod users;
 
+pub use archive::survey::Archive;
 pub use bytes::Bytes;
 pub use error::{Error, Result};
 pub use mount::MountEntry;

@@ -22,12 +22,23 @@ pub fn outgoing(lxcpath: &Path) -> BTreeMap<String, String> {
     let names = lxcpath.names().unwrap_or_default().into_iter();
     let moves = names.filter_map(|name| {
         let container = name.to_str()?.strip_prefix(OUTGOING)?.to_owned();
-        let record = lxcpath.inode(Path::new(&name).join(RECORD)).ok()?;
-        let text = record.read(Limit::STATE.bytes()).ok().flatten();
-        let progress = serde_json::from_slice::<Progress>(&text.unwrap_or_default());
-        Some((container, progress.map_or("STORE".into(), |it| it.to)))
+        let to = recorded(&lxcpath, &container)?.map_or("STORE".into(), |it| it.to);
+        Some((container, to))
     });
     moves.collect()
+}
+
+/// The destination of a container whose original in `lxcpath` is [retired](Stage::Retired).
+#[must_use]
+pub fn retired_to(lxcpath: &Path, container: &str) -> Option<String> {
+    let progress = recorded(&Dir::open(lxcpath).ok()?, container)?.ok()?;
+    (progress.stage == Stage::Retired).then_some(progress.to)
+}
+
+fn recorded(lxcpath: &Dir, container: &str) -> Option<serde_json::Result<Progress>> {
+    let record = lxcpath.inode(format!("{OUTGOING}{container}/{RECORD}"));
+    let text = record.ok()?.read(Limit::STATE.bytes()).ok().flatten();
+    Some(serde_json::from_slice(&text.unwrap_or_default()))
 }
 
 /// What one transfer copies.
@@ -67,6 +78,8 @@ pub struct Progress {
     pub to: String,
     /// Whether the container was stopped only for the move.
     pub should_run: bool,
+    /// Whether its stop marker tells the move's stop from a later one by an operator.
+    pub marks_its_stop: bool,
 }
 
 /// A reason why a container cannot move.

@@ -152,8 +152,8 @@ table! {
             "until that room is needed; the next claim restores it", "it is never read";
         UNWELL = "unwell.json", None, "the nodes on which a container has failed",
             "until the failure expires", "no node counts as having failed";
-        STOPS = "stopped", None, "a file for each container that is kept stopped",
-            "until the container is started", "only its existence counts";
+        STOPS = "stopped", None, "a file for each container that is kept stopped; it contains `move` if a move is to start the container",
+            "until the container is started", "it counts as an operator's stop";
         CONSOLE = "console", None, "the containers' console logs",
             "until the container is removed", "`logs` fails";
         VERIFY = "verify.json", None, "the result and the checkpoint of a verify",
@@ -236,6 +236,8 @@ table! {
             "one check", "only its existence counts";
         ADMIN_LOCK = "/run/ha-failover/admin", None, "the lock of a configuration change",
             "one command", "the holder has no name";
+        SHELLS = "/run/ha-failover/shells", None, "a file for each container, which `failover shell` locks",
+            "until the next boot", "no shell counts as open";
         BOOT_PENDING = "/run/ha-failover/boot-pending", None, "the stores whose start at boot still waits",
             "until they start, or an operator intervenes", "it counts as an intervention, so the start is not retried";
         QUIET_CACHE = "/run/ha-failover/quiet.json", None, "a cache of the directories without other managers",

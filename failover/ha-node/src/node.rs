@@ -336,7 +336,8 @@ impl Node {
         !self.scope.holders && !self.scope.disk_holders
     }
 
-    /// Gathers everything that a plan is made from. Changes nothing; blocks for at most 90 seconds.
+    /// Gathers everything that a plan is made from. Changes nothing, except that a status also
+    /// [repairs the quotas](Self::repair_quotas). Blocks for at most 90 seconds.
     ///
     /// # Errors
     ///

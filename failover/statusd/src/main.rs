@@ -9,6 +9,7 @@
 
 mod documents;
 mod feed;
+mod local_user;
 mod log;
 mod metrics;
 mod notify;

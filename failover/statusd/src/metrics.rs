@@ -334,7 +334,7 @@ fn of_facts(text: &mut Text, name: &str, facts: &Facts) {
                 &labels,
                 running,
             );
-            if facts.kept_stopped {
+            if facts.kept_stopped && !facts.start_overdue {
                 let help = "Present while an operator keeps the container stopped.";
                 text.gauge("container_kept_stopped", help, &labels, true);
             }
@@ -356,13 +356,18 @@ fn of_container_usage(text: &mut Text, labels: Labels<'_>, usage: &ContainerUsag
             bytes(usage.memory_limit_bytes),
         ),
         (
+            "container_swap_bytes",
+            "The container's memory that is swapped out.",
+            bytes(usage.swap_bytes),
+        ),
+        (
             "container_cpu_limit",
             "The CPUs that the container may keep busy, if that is limited.",
             usage.cpu_limit,
         ),
         (
             "container_disk_bytes",
-            "The data of the container's root file system; only with Btrfs quotas.",
+            "The space that the container's root file system takes; only while Btrfs quotas count it.",
             bytes(usage.disk_bytes),
         ),
         (

@@ -18,13 +18,13 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use crate::documents::{Failure, HealthCheck, encode};
 use crate::feed::FeedState;
 use crate::log::log;
-use crate::{metrics, page};
+use crate::{local_user, metrics, page};
 
 /// Connections at one time. A further one replaces the oldest, so idle clients block nobody.
 const CONNECTIONS: usize = 256;
@@ -54,8 +54,8 @@ pub(crate) struct Server {
 pub(crate) async fn serve(listener: TcpListener, server: Arc<Server>) {
     let mut connections: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, client) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(e) => {
                 log(&format!("cannot accept a connection: {e}"));
                 sleep(Duration::from_secs(1)).await;
@@ -70,9 +70,18 @@ pub(crate) async fn serve(listener: TcpListener, server: Arc<Server>) {
         }
         let server = Arc::clone(&server);
         connections.push_back(tokio::spawn(async move {
-            let answer = service_fn(|request: Request<Incoming>| {
-                let response = server.answer(&request);
-                async move { Ok::<_, Infallible>(response) }
+            let (own, server) = (stream.local_addr().ok(), &server);
+            let answer = service_fn(|request: Request<Incoming>| async move {
+                let path = request.uri().path();
+                let is_admitted = move || own.is_some_and(|it| local_user::is_admitted(client, it));
+                if (path == "/" || path.starts_with("/api/"))
+                    && !spawn_blocking(is_admitted).await.unwrap_or(false)
+                {
+                    let why =
+                        "your user on this machine must be in the group ha-failover or sudo\n";
+                    return Ok(text(StatusCode::FORBIDDEN, "text/plain", why.into()));
+                }
+                Ok::<_, Infallible>(server.answer(&request))
             });
             // A client that goes away in the middle is no fault of ours.
             let _ = hyper::server::conn::http1::Builder::new()

@@ -61,6 +61,9 @@ pub struct Entry {
     pub attributes: BTreeMap<String, Vec<u8>>,
 }
 
+/// A workload leaves this file beside a root file system whose disk limit has not stopped it.
+pub const BEYOND_LIMIT: &str = "data.beyond-limit";
+
 /// Files by their relative paths.
 pub type Tree = BTreeMap<String, Entry>;
 

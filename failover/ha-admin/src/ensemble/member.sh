@@ -36,10 +36,21 @@ put() {
 configure() {
     umask 022
     put "$DIR/ca.pem" etcd 644 "$3"
-    put "$DIR/member.pem" etcd 640 "$4$5"
+    certify "$4" "$5"
     put "$DIR/etcd.conf" etcd 644 "$2"
     put "/etc/systemd/system/$UNIT" root 644 "$1"
     systemctl daemon-reload
+}
+
+# trust CA. etcd reads that file only when it starts.
+trust() {
+    put "$DIR/ca.pem" etcd 644 "$1"
+    systemctl restart "$UNIT"
+}
+
+# certify CERTIFICATE KEY
+certify() {
+    put "$DIR/member.pem" etcd 640 "$1$2"
 }
 
 start() {

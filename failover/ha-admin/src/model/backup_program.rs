@@ -56,6 +56,9 @@ pub struct Move {
     pub from: Store,
     /// The destination.
     pub to: Store,
+    /// The space that the container takes at least, once the source has measured it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u64>,
 }
 
 /// The paths of a store.
@@ -121,6 +124,12 @@ pub struct MoveState {
     /// The container's mounts from outside the store that the destination does not accept. Only the source knows them.
     #[serde(default)]
     pub outside_store: Vec<Finding>,
+    /// The space that the container takes at least. Only the source knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u64>,
+    /// Why the destination cannot take that much.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lacks_space: Option<String>,
 }
 
 /// Some backups on a target.

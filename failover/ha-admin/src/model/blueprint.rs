@@ -99,7 +99,7 @@ pub struct CreateContainer {
     pub source: ContainerSource,
     /// Its interface; `None` for loopback only.
     pub network: Option<ContainerNetwork>,
-    /// Whether to map its users to subordinate IDs.
+    /// Whether to map its users to subordinate IDs. The default is true. An ID map in `extra_config` takes the place of that.
     pub unprivileged: bool,
     /// LXC settings to append to the generated ones.
     pub extra_config: String,
@@ -122,7 +122,7 @@ pub struct CreateContainer {
 }
 
 impl CreateContainer {
-    /// Describes a privileged container on the default bridge.
+    /// Describes an unprivileged container on the default bridge.
     #[must_use]
     pub fn new(resource: &str, name: &str, source: ContainerSource) -> Self {
         CreateContainer {
@@ -130,7 +130,7 @@ impl CreateContainer {
             name: name.to_owned(),
             source,
             network: Some(ContainerNetwork::default()),
-            unprivileged: false,
+            unprivileged: true,
             extra_config: String::new(),
             start: true,
             deadline: Duration::from_secs(600),
@@ -139,6 +139,16 @@ impl CreateContainer {
             converted: Vec::new(),
             lacks: Vec::new(),
         }
+    }
+
+    /// The program that it runs in the place of `/sbin/init`.
+    pub(crate) fn init_command(&self) -> Option<String> {
+        let extra = lxc_rs::ConfigFile::parse(self.extra_config.as_bytes());
+        let given = extra.get("lxc.init.cmd").map(|it| it.to_string_lossy());
+        let converted = self.converted.iter().find(|(key, _)| key == "lxc.init.cmd");
+        given
+            .map(Into::into)
+            .or(converted.map(|(_, value)| value.clone()))
     }
 
     /// The first line of the container's configuration, by which a rerun recognizes its own work.
@@ -177,6 +187,12 @@ pub(crate) struct Inspection {
     pub(crate) unfinished: bool,
     /// Its init is systemd, as far as that is known beforehand.
     pub(crate) systemd: bool,
+}
+
+/// Whether a bridge is none of the NAT bridges that other software creates.
+pub(crate) fn connects_nodes(bridge: &str) -> bool {
+    let local = ["lxcbr", "lxdbr", "incusbr", "virbr", "docker"];
+    !local.iter().any(|prefix| bridge.starts_with(prefix))
 }
 
 /// A locally administered unicast address that is the same on every rerun.

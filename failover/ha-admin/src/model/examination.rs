@@ -29,6 +29,9 @@ pub(crate) struct Examination {
     pub(crate) drills: BTreeMap<String, LastDrill>,
     pub(crate) agent: Vec<ResourceStatus>,
     pub(crate) has_watchdog: bool,
+    /// The containers without an ID map in the stores that are active there, each as `RESOURCE/NAME`.
+    #[serde(default)]
+    pub(crate) privileged: Vec<String>,
     /// A digest of /etc/machine-id.
     pub(crate) machine: Option<u64>,
     /// By the name of the item.

@@ -5,7 +5,7 @@ use ha_failover::facts::ContainerState;
 use ha_node::node::ContainerUsage;
 use serde::{Deserialize, Serialize};
 
-/// One container of the placement.
+/// One container of the placement, or another in its store.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -18,6 +18,9 @@ pub struct ListedContainer {
     pub node: Option<String>,
     /// Its state; absent if that is unknown.
     pub state: Option<ContainerState>,
+    /// Whether it is only in the store, like one that `restore` has replaced, so that no failover starts it.
+    #[serde(default)]
+    pub unplaced: bool,
     /// Whether an operator keeps it stopped.
     pub kept_stopped: bool,
     /// Whether it passes its health check; absent if it has none, or does not run.

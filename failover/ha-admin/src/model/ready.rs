@@ -11,7 +11,7 @@ use crate::base::error::usage;
 /// A container with systemd is ready when its units have started. A guess of another init does no harm.
 const SYSTEMD_READY: &str = "case $(readlink /proc/1/exe) in */systemd*) systemctl is-system-running | grep -qE '^(running|degraded)' ;; esac";
 
-/// When a container is ready: `tcp:PORT`, `tcp:ADDRESS:PORT`, `http://…` or `exec:COMMAND`.
+/// When a container is ready: `tcp:PORT`, `tcp:ADDRESS:PORT`, `http://…`, `exec:COMMAND` or `none`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReadyCheck {
@@ -23,6 +23,8 @@ pub enum ReadyCheck {
     Http(String),
     /// This shell command succeeds in it.
     Exec(String),
+    /// It has no health check.
+    None,
 }
 
 impl FromStr for ReadyCheck {
@@ -40,9 +42,11 @@ impl FromStr for ReadyCheck {
             Some(("exec", command)) if !command.trim().is_empty() => {
                 Some(Self::Exec(command.to_owned()))
             }
-            _ => None,
+            _ => text.eq_ignore_ascii_case("none").then_some(Self::None),
         };
-        check.ok_or_else(|| usage("expected tcp:PORT, tcp:ADDRESS:PORT, http://… or exec:COMMAND"))
+        check.ok_or_else(|| {
+            usage("expected tcp:PORT, tcp:ADDRESS:PORT, http://…, exec:COMMAND or `none`")
+        })
     }
 }
 
@@ -52,14 +56,15 @@ impl ReadyCheck {
     }
 
     /// The value of `ready` for a container with this address.
-    pub(crate) fn to_toml(&self, address: Option<IpAddr>) -> InlineTable {
+    pub(crate) fn to_toml(&self, address: Option<IpAddr>) -> Option<InlineTable> {
         let exec = |command: &str| {
             (
                 "exec",
                 Value::from(Array::from_iter(["/bin/sh", "-c", command])),
             )
         };
-        InlineTable::from_iter([match (self, address) {
+        Some(InlineTable::from_iter([match (self, address) {
+            (Self::None, _) => return None,
             (Self::Port(port), Some(ip)) => ("tcp", SocketAddr::new(ip, *port).to_string().into()),
             (Self::Port(port), None) => exec(&format!(
                 "grep -qsE ':{port:04X} [0-9A-F:]+ 0A ' /proc/net/tcp /proc/net/tcp6"
@@ -67,6 +72,6 @@ impl ReadyCheck {
             (Self::Tcp(at), _) => ("tcp", at.to_string().into()),
             (Self::Http(url), _) => ("http", url.into()),
             (Self::Exec(command), _) => exec(command),
-        }])
+        }]))
     }
 }

@@ -270,6 +270,26 @@ impl<'s> Change<'s> {
             .iter()
             .for_each(|rewiring| rewiring.add_steps(plan));
         more(plan, Stage::Reloaded);
+        self.add_commit(plan, &behind, &generation);
+    }
+
+    /// Writes named files whose predecessors have become useless. All nodes must be reachable.
+    pub(crate) fn add_without_rollback(self, plan: &mut Plan<'_>) {
+        for NodeChange { node, written, .. } in self.nodes.iter().filter(|n| !n.written.is_empty())
+        {
+            let write = call::WriteNamedFiles(written.clone());
+            plan.call(
+                &node.name,
+                "write-files",
+                "write the new credentials",
+                write,
+            );
+        }
+        let generation = self.generation();
+        self.add_commit(plan, &BTreeSet::new(), &generation);
+    }
+
+    fn add_commit(self, plan: &mut Plan<'_>, behind: &BTreeSet<String>, generation: &Generation) {
         plan.checkpoint();
         let versions = self.common_versions();
         for NodeChange { node, new, .. } in self.nodes {

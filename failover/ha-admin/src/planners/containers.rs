@@ -1,7 +1,8 @@
 //! What the operations on containers have in common.
 
+use ha_core::remedy::{Subcommand as Run, advice};
 use ha_failover::facts::ContainerFacts;
-use ha_failover::{Code, Facts, Finding, Result};
+use ha_failover::{Code, Facts, Finding, Result, Severity};
 
 use crate::plan::Plan;
 use crate::planners::survey::{NodeSurvey, Survey};
@@ -56,28 +57,47 @@ pub(crate) fn placed_container<'f>(
     container
 }
 
-/// Refuses to take a container's files from the host, or from a running container that is not among the `stopped`.
+/// Refuses to change the original of an interrupted move. The rerun would put the copy in its place regardless.
+pub(crate) fn refuse_retired(plan: &mut Plan<'_>, facts: &Facts, name: &str) {
+    if let Some(to) = (facts.containers.get(name)).and_then(|it| it.moved_to.as_ref()) {
+        let resume = Run::MoveContainer.of(&facts.resource).with(name);
+        plan.finding(Finding::new(
+            Severity::Error,
+            Code::OperationOpen,
+            format!("container {name}"),
+            format!("its move to {to} was interrupted, and only the copy counts now"),
+            advice!("run {} first", resume.with("--to").with(to)),
+        ));
+    }
+}
+
+/// Refuses to take a container's files, or `only_root` those of its root file system, from the host or from a running
+/// container that is not among the `stopped`.
 pub(crate) fn refuse_running_users(
     plan: &mut Plan<'_>,
     active: &Host,
     (resource, name): (&str, &str),
+    only_root: bool,
     stopped: &[String],
 ) -> Result<()> {
     let facts = active.call(call::Facts {
         resource: resource.to_owned(),
         removing: Some(name.to_owned()),
+        only_root,
     })?;
     for user in facts.data_users.iter().flatten() {
         let runs = |name: &String| facts.containers.get(name).is_some_and(|it| it.running());
         let remedy = match &user.container {
             Some(other) if stopped.contains(other) || !runs(other) => continue,
-            Some(other) => format!(
-                "run `failover stop-container {resource} {other}` first, and start it afterwards"
+            Some(other) => advice!(
+                "run {} first, and start it afterwards",
+                Run::StopContainer.of(resource).with(other)
             ),
-            None => "unmount it, or end that process, first".to_owned(),
+            None => "unmount it, or end that process, first".into(),
         };
         let problem = format!("its data is in use: {user}");
-        plan.finding(Finding::error(
+        plan.finding(Finding::new(
+            Severity::Error,
             Code::ContainerDataInUse,
             format!("container {name}"),
             problem,

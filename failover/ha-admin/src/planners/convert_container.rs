@@ -64,7 +64,7 @@ impl ConvertContainer {
         let should_run = !container.kept_stopped || was_interrupted;
         let start = || Action::operate(resource, Request::start_container(name));
         if conversion == Conversion::Needed {
-            refuse_running_users(&mut plan, hosts.get(node)?, (resource, name), &[])?;
+            refuse_running_users(&mut plan, hosts.get(node)?, (resource, name), true, &[])?;
             if should_run {
                 plan.undo(
                     node,

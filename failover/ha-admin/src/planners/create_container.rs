@@ -13,7 +13,7 @@ use toml_edit::{Array, InlineTable, Table, value};
 use crate::action::Action;
 use crate::base::error::usage;
 use crate::model::blueprint::{
-    ContainerHost, ContainerNetwork, CreateContainer, Inspection, derived_mac,
+    ContainerHost, ContainerNetwork, CreateContainer, Inspection, connects_nodes, derived_mac,
 };
 use crate::model::container_tables::{container_tables, is_named};
 use crate::model::ready::ReadyCheck;
@@ -25,8 +25,6 @@ use crate::protocol::call;
 use crate::session::hosts::Hosts;
 
 const OPERATION: &str = "create-container";
-/// NAT bridges that other software creates. They do not connect the nodes.
-const LOCAL_BRIDGES: [&str; 5] = ["lxcbr", "lxdbr", "incusbr", "virbr", "docker"];
 
 impl CreateContainer {
     /// Inspects the nodes and plans the remaining steps.
@@ -51,6 +49,7 @@ impl CreateContainer {
             return Ok(plan);
         };
         let (host, mut new) = (hosts.get(&active.name)?, self.clone());
+        new.unprivileged &= !self.has_own_id_map();
         let mut findings = Vec::new();
         if let Some(export) = host.call(call::ReadExport(new.clone().into()))? {
             findings = new.take_over(export, &survey)?;
@@ -61,13 +60,19 @@ impl CreateContainer {
         new.plan_from(&survey, &inspection)?.bound(hosts)
     }
 
-    /// Takes the archive's settings where the options are silent. Returns warnings of those that are left out.
+    /// Whether the user's settings decide its IDs, and would clash with a map of ours. One that clears ours first, or only
+    /// adds higher IDs, does not.
+    fn has_own_id_map(&self) -> bool {
+        let extra = lxc_rs::ConfigFile::parse(self.extra_config.as_bytes());
+        let map = Usage::of(Path::new("/"), &extra).id_map();
+        let clears = (extra.items()).any(|it| it.key == "lxc.idmap" && it.value.is_empty());
+        clears != (0..=u16::MAX).any(|id| map.user(id.into()).is_some())
+    }
+
+    /// Takes the archive's settings where the options are silent. Returns findings on those that are left out.
     fn take_over(&mut self, mut export: Export, survey: &Survey) -> Result<Vec<Finding>> {
         let placement = survey.local().config.files.placement()?;
         let resource = placement.resource(&self.resource)?;
-        let extra = lxc_rs::ConfigFile::parse(self.extra_config.as_bytes());
-        let has_own_map = !Usage::of(Path::new("/"), &extra).id_map().is_empty();
-        self.unprivileged |= export.unprivileged && !has_own_map;
         if let Some(network) = &mut self.network {
             let placed = resource.containers.iter().find(|it| it.name == self.name);
             let placed = placed.and_then(|it| Some(it.addresses.first()?.mac));
@@ -106,9 +111,25 @@ impl CreateContainer {
                     "add what it needs with --config",
                 )
             });
-        let warnings = warnings.collect();
+        let mut findings = Vec::from_iter(warnings);
+        if self.unprivileged && !export.unprivileged {
+            findings.push(Finding::warning(
+                Code::ContainerConfig,
+                &self.name,
+                "it was privileged, and becomes unprivileged",
+                "add --privileged if it needs devices or mounts of its own",
+            ));
+        }
+        findings.extend(export.foreign_architecture.map(|architecture| {
+            Finding::error(
+                Code::ContainerConfig,
+                &self.name,
+                format!("its programs are for {architecture}, which these nodes cannot run"),
+                "import it into a cluster of that architecture",
+            )
+        }));
         (self.converted, self.lacks) = (export.settings, export.lacks);
-        Ok(warnings)
+        Ok(findings)
     }
 
     /// Fills in its bridge and MAC address.
@@ -342,7 +363,7 @@ impl CreateContainer {
                     Code::RequirementMissing,
                     &host.name,
                     "root needs the same range of 65536 subordinate IDs on every node",
-                    "make `root:1000000:65536` root's first line in /etc/subuid and /etc/subgid",
+                    "make `root:1000000:65536` root's first line in /etc/subuid and /etc/subgid on all nodes",
                 ));
             }
         }
@@ -356,13 +377,16 @@ impl CreateContainer {
             .flat_map(|network| &network.addresses)
             .next()
             .map(|address| address.ip);
-        let ready = |check: &ReadyCheck| ("ready", check.to_toml(address));
+        let ready = |check: &ReadyCheck| Some(("ready", check.to_toml(address)?));
         if let Some(table) = containers
             .iter_mut()
             .find(|table| is_named(table, &self.name))
         {
             // An earlier run may have failed for a wrong one.
-            table.extend(self.ready.as_ref().map(ready));
+            if let Some(check) = &self.ready {
+                table.remove("ready");
+                table.extend(ready(check));
+            }
             return Ok(());
         }
         let mut table = Table::new();
@@ -372,7 +396,7 @@ impl CreateContainer {
                 .clone()
                 .or(systemd.then(ReadyCheck::systemd))
                 .as_ref()
-                .map(ready),
+                .and_then(ready),
         );
         if systemd {
             // Above systemd's own timeouts for a unit.
@@ -402,7 +426,7 @@ impl CreateContainer {
 
 fn only_bridge(host: &ContainerHost) -> Result<String> {
     let mut bridges = host.bridges.clone();
-    bridges.retain(|name| !LOCAL_BRIDGES.iter().any(|prefix| name.starts_with(prefix)));
+    bridges.retain(|name| connects_nodes(name));
     match &bridges[..] {
         [only] => Ok(only.clone()),
         [] => Err(

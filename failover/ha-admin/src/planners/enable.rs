@@ -11,6 +11,7 @@ pub(crate) mod quorum;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use automatic::AGENT_UNIT;
 pub use automatic::{EnableAutomatic, Engine, ExistingEtcd};
 pub use backups::{BackupTarget, EnableBackups};
 pub use disable::Disable;

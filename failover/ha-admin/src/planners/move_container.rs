@@ -4,7 +4,9 @@
 //! original is retired, a failure deletes the copy and starts the original again. From then on nothing is rolled back,
 //! because the copy may have run.
 
+use ha_container::disk_limits::LEAST_ROOM;
 use ha_container::migration::{Scope, Stage};
+use ha_core::human;
 use ha_failover::placement::is_plain_name;
 use ha_failover::{Attestation, Code, Facts, Finding, Request, Resource, Result};
 use toml_edit::{Table, value};
@@ -24,8 +26,6 @@ use crate::protocol::call;
 use crate::session::hosts::Hosts;
 
 const OPERATION: &str = "move-container";
-/// The bytes of its quota that a container must have left. liblxc creates a file in it at each start.
-const ROOM_TO_START: u64 = 1 << 20;
 
 /// Moves a container with its snapshots and backups to another store. It is stopped only for the last increment.
 #[derive(Clone, Debug)]
@@ -82,20 +82,23 @@ impl MoveContainer {
         if plan.is_refused() {
             return Ok(plan);
         }
-        let what = Move {
+        let mut what = Move {
             container: name.clone(),
             from: store(from),
             to: store(to),
+            bytes: None,
         };
-        let inspect = |node: &str, step| {
+        let inspect = |what: &Move, node: &str, step| {
             let call = call::InspectMove(what.clone().into(), step);
             hosts.get(node)?.call(call)
         };
         let with_users = call::Facts {
             resource: from.name.clone(),
             removing: Some(name.clone()),
+            only_root: false,
         };
-        let source = inspect(&sender.name, MoveStep::InspectSource)?;
+        let source = inspect(&what, &sender.name, MoveStep::InspectSource)?;
+        what.bytes = source.bytes;
         let needed = MoveStep::InspectDestination(source.host_paths.clone());
         let listing = call::ListContainers {
             resource: from.name.clone(),
@@ -104,7 +107,7 @@ impl MoveContainer {
         let planner = Planner {
             listed: listed.into_iter().find(|it| it.name == *name),
             source,
-            destination: inspect(&receiver.name, needed)?,
+            destination: inspect(&what, &receiver.name, needed)?,
             offers: hosts.get(&receiver.name)?.call(call::ContainerHost)?,
             facts: hosts.get(&sender.name)?.call(with_users)?,
             facts_there,
@@ -146,7 +149,12 @@ struct Planner<'s> {
 impl Planner<'_> {
     fn add_to(&self, plan: &mut Plan<'_>) -> Result<()> {
         let (name, progress) = (&self.what.container, &self.source.progress);
-        let mut should_run = progress.should_run;
+        let mut seen = [&self.facts, self.facts_there].into_iter();
+        let is_stopped_by_operator = |facts: &Facts| {
+            (facts.containers.get(name)).is_some_and(|it| it.kept_stopped && !it.start_pending)
+        };
+        let mut should_run =
+            progress.should_run && !(progress.marks_its_stop && seen.any(is_stopped_by_operator));
         // The service of a retired container must not wait for a node that has failed.
         if progress.stage != Stage::Retired {
             plan.require_all_nodes(self.survey);
@@ -166,8 +174,8 @@ impl Planner<'_> {
                 self.refuse(plan, Code::ContainerMissing, problem, remedy);
             }
             Stage::AtSource => {
-                should_run |=
-                    placed_container(plan, &self.facts, name).is_some_and(|it| !it.kept_stopped);
+                should_run |= placed_container(plan, &self.facts, name)
+                    .is_some_and(|it| !it.kept_stopped || it.start_pending);
                 self.check(plan);
                 self.check_start(plan, should_run);
                 self.copy(plan, should_run);
@@ -281,6 +289,18 @@ impl Planner<'_> {
             let remedy = format!("see `failover status {}`", to.name);
             self.refuse(plan, Code::NotConnected, problem, remedy);
         }
+        if let Some((why, bytes)) = self.destination.lacks_space.as_ref().zip(self.what.bytes) {
+            let problem = format!("it takes at least {}: {why}", human::bytes(bytes));
+            let remedy = format!("see `failover space {}`", to.name);
+            self.refuse(plan, Code::StoreFull, problem, remedy);
+        }
+        let usage = self.listed.as_ref().map(|it| &it.usage);
+        let disk = usage.and_then(|it| it.disk_bytes.zip(it.disk_limit_bytes));
+        if disk.is_some_and(|(used, limit)| used + LEAST_ROOM > limit) {
+            let remedy = "raise it with `--disk` of `failover set-container`".to_owned();
+            let problem = "its disk quota is used up, so its copy would not fit".to_owned();
+            self.refuse(plan, Code::ContainerState, problem, remedy);
+        }
         if self.source.has_backups && !self.destination.has_backups {
             let problem = format!("{} has no backups, so its own would end", to.name);
             let remedy = "run `failover enable backups --to HOST:/DIR` again".to_owned();
@@ -344,16 +364,20 @@ impl Planner<'_> {
             let problem = "it is not healthy, so its start would fail".to_owned();
             self.refuse(plan, Code::ContainerState, problem, remedy);
         }
-        let disk = listed.usage.disk_bytes.zip(listed.usage.disk_limit_bytes);
-        if disk.is_some_and(|(used, limit)| limit.saturating_sub(used) < ROOM_TO_START) {
-            let remedy = "raise it with `--disk` of `failover set-container`".to_owned();
-            let problem = "its disk quota is used up, so its start would fail".to_owned();
-            self.refuse(plan, Code::ContainerState, problem, remedy);
-        }
     }
 
     fn call(&self, step: MoveStep) -> call::Move {
         call::Move(self.what.clone().into(), step)
+    }
+
+    /// Makes the container's stop marker say that the move is to start it.
+    fn mark_stop(&self, plan: &mut Plan<'_>, (node, store): (&str, &Store), only_if_stopped: bool) {
+        let mark = call::StopForMove {
+            resource: store.resource.clone(),
+            name: self.what.container.clone(),
+            only_if_stopped,
+        };
+        plan.call(node, "mark-stop", "record that it is to start", mark);
     }
 
     fn transfer(&self, plan: &mut Plan<'_>, step: &str, text: String, scope: Scope) {
@@ -393,12 +417,17 @@ impl Planner<'_> {
             plan.undo(node, "clean-up", text, Action::call(self.call(step)));
         }
         let container = self.facts.containers.get(name);
-        let was_stopped = container.is_some_and(|it| it.kept_stopped);
+        let was_stopped = container.is_some_and(|it| it.kept_stopped && !it.running());
         if should_run && was_stopped {
             self.restart_on_failure(plan);
         }
         let begin = self.call(MoveStep::Begin(should_run));
         plan.call(sender, "begin-move", "record the move", begin);
+        if (self.listed.as_ref()).is_some_and(|it| it.usage.disk_limit_bytes.is_some()) {
+            // The first count takes long, so it must not happen while the container is stopped.
+            let (text, resource) = (format!("turn on the quotas of {to}"), to.clone());
+            plan.call(receiver, "count-usage", text, call::CountUsage { resource });
+        }
         let text = format!("copy {name} and its snapshots to {to}");
         self.transfer(plan, "copy-container", text, Scope::Advance);
         if !was_stopped {
@@ -406,6 +435,9 @@ impl Planner<'_> {
             let text = "copy what has changed meanwhile".to_owned();
             self.transfer(plan, "copy-changes", text, Scope::Advance);
             self.restart_on_failure(plan);
+            if should_run {
+                self.mark_stop(plan, (sender, &self.what.from), false);
+            }
             let stop = Action::operate(from, Request::stop_container(name));
             plan.act(
                 sender,
@@ -439,6 +471,9 @@ impl Planner<'_> {
         }
         let text = format!("put the copy in its place in {to}");
         plan.call(receiver, "place-copy", text, self.call(MoveStep::Place));
+        if should_run {
+            self.mark_stop(plan, (receiver, &self.what.to), true);
+        }
         let mut change = Change::of(self.survey);
         change.require_applied(plan, None, &|resource| {
             resource.containers.retain(|it| it.name != *name)
@@ -461,6 +496,8 @@ impl Planner<'_> {
                 text,
                 Action::Try(Deferred::new(start), left),
             );
+            // The rollback of a failed start writes an operator's marker, which would raise no alert.
+            self.mark_stop(plan, (receiver, &self.what.to), true);
             let started = self.call(MoveStep::MarkStarted);
             plan.call(sender, "mark-started", "record the start", started);
         }

@@ -6,7 +6,7 @@ use crate::action::Action;
 use crate::model::container_tables::unregister;
 use crate::plan::Plan;
 use crate::planners::change::{Activation, Change};
-use crate::planners::containers::active_store;
+use crate::planners::containers::{active_store, refuse_retired};
 use crate::planners::survey::Survey;
 use crate::protocol::call;
 use crate::session::hosts::Hosts;
@@ -54,6 +54,7 @@ impl RemoveContainer {
             let with_users = call::Facts {
                 resource: self.resource.clone(),
                 removing: Some(self.name.clone()),
+                only_root: false,
             };
             active.facts.insert(
                 self.resource.clone(),
@@ -81,6 +82,7 @@ impl RemoveContainer {
             plan.finding(finding);
             return Ok(plan);
         }
+        refuse_retired(&mut plan, facts, name);
         for finding in facts.data_in_use(name) {
             plan.finding(finding);
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use drbd_conf::VolumeView;
-use ha_failover::placement::{EngineKind, Timing, Watchdog};
+use ha_failover::placement::{EngineKind, Fence, Timing, Watchdog};
 use ha_failover::{Attestation, Code, Finding, Resource, Result};
 
 use crate::action::Action;
@@ -14,6 +14,7 @@ use crate::planners::change::{Activation, Change};
 use crate::planners::disk::Disks;
 use crate::planners::enable::etcd::{EtcdSurvey, is_managed};
 use crate::planners::replace_disk::{Replica, devices, survivor};
+use crate::planners::retire_keys::{BackupKeys, replace_etcd_authority};
 use crate::planners::survey::{NodeSurvey, Survey};
 use crate::protocol::{REPLACE_NODE, call};
 use crate::session::hosts::Hosts;
@@ -70,19 +71,17 @@ impl ReplaceNode {
             .into_iter()
             .find(|r| is_managed(r) && r.has_data(&self.node));
         survey.read_named(hosts, [])?;
-        if let Some(model) =
-            model.filter(|_| survey.unreachable.is_empty() && self.node != survey.local().name)
-        {
-            let timing = model
-                .automatic
-                .as_ref()
-                .and_then(|automatic| automatic.timing)
-                .unwrap_or(Timing::Relaxed);
-            let etcd =
-                EtcdSurvey::take(hosts, &survey, None, timing, &|name| model.has_data(name))?;
-            return self.plan_from(&survey, Some(&etcd))?.bound(hosts);
+        if !survey.unreachable.is_empty() || self.node == survey.local().name {
+            return self.plan_from(&survey, None, None)?.bound(hosts);
         }
-        self.plan_from(&survey, None)?.bound(hosts)
+        let etcd = model.map(|model| {
+            let timing = model.automatic.and_then(|automatic| automatic.timing);
+            EtcdSurvey::take(hosts, &survey, None, timing.unwrap_or(Timing::Relaxed))
+        });
+        let had_secrets = files.resources().iter().any(|r| r.has_data(&self.node));
+        let backup_keys = had_secrets.then(|| BackupKeys::prepare(hosts, &survey));
+        self.plan_from(&survey, etcd.transpose()?.as_ref(), backup_keys.flatten())?
+            .bound(hosts)
     }
 
     /// The disk and the metadata device that were named for a volume.
@@ -99,6 +98,7 @@ impl ReplaceNode {
         &self,
         survey: &Survey,
         etcd: Option<&EtcdSurvey>,
+        backup_keys: Option<BackupKeys>,
     ) -> Result<Plan<'static>> {
         let (node, local) = (self.node.as_str(), survey.local());
         if local.name == node {
@@ -178,6 +178,7 @@ impl ReplaceNode {
             );
         }
         plan.exchange_keys(survey);
+        let last = change.next();
         change.add_to(&mut plan, Activation::Reload);
         etcd.into_iter()
             .for_each(|etcd| etcd.replace_member(&mut plan, node));
@@ -210,6 +211,23 @@ impl ReplaceNode {
             plan.join(&resource.name, active, node);
         }
         plan.enable_units(target, local.inventory.units.clone().unwrap_or_default());
+        // Before the wait for the resync, which gives up the lock of the configuration.
+        if let Some(keys) = backup_keys {
+            keys.replace(&mut plan, last.next());
+        }
+        if let Some(etcd) = etcd {
+            replace_etcd_authority(&mut plan, etcd, last)?;
+        }
+        let has_password =
+            |r: &Resource| r.has_data(node) && matches!(r.fence, Fence::Agent { .. });
+        if resources.iter().any(has_password) {
+            plan.finding(Finding::warning(
+                Code::MachineUnusable,
+                node,
+                "the old machine has the password of the fence devices",
+                "unless its disks are wiped, change it there, and run `failover enable fencing` again",
+            ));
+        }
         for (resource, active) in sources
             .iter()
             .filter(|(resource, _)| self.wait && resource.has_data(node))

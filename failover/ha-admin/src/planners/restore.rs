@@ -98,6 +98,7 @@ impl Restore {
                 &mut plan,
                 hosts.get(&active.name)?,
                 (&resource, name),
+                false,
                 &self.containers,
             )?;
         }

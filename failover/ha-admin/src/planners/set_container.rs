@@ -8,7 +8,7 @@ use crate::model::limits::Limits;
 use crate::model::ready::ReadyCheck;
 use crate::plan::Plan;
 use crate::planners::change::{Activation, Change};
-use crate::planners::containers::{active_store, placed_container};
+use crate::planners::containers::{active_store, placed_container, refuse_retired};
 use crate::planners::survey::{NodeSurvey, Survey};
 use crate::protocol::call;
 use crate::session::hosts::Hosts;
@@ -56,11 +56,12 @@ impl SetContainer {
             .find(|it| it.name == *name);
         let mut plan = Plan::new(OPERATION, Some(resource));
         let active = active_store(&mut plan, &survey, resource);
-        let Some((active, _)) =
+        let Some((active, facts)) =
             active.filter(|(_, facts)| placed_container(&mut plan, facts, name).is_some())
         else {
             return Ok(plan);
         };
+        refuse_retired(&mut plan, facts, name);
         if let Some(ready) = &self.ready {
             let ready = ready.to_toml(placed.and_then(|it| Some(it.addresses.first()?.ip)));
             let mut change = Change::of(&survey);
@@ -70,7 +71,10 @@ impl SetContainer {
                     let own = container_tables(table)?
                         .iter_mut()
                         .filter(|it| is_named(it, name));
-                    own.for_each(|table| table["ready"] = value(ready.clone()));
+                    own.for_each(|table| match &ready {
+                        Some(ready) => table["ready"] = value(ready.clone()),
+                        None => _ = table.remove("ready"),
+                    });
                     Ok(())
                 })
             })?;

@@ -112,6 +112,9 @@ calls! {
         /// Also the other users of this container's data.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         removing: Option<String>,
+        /// Of those, only the users of its root file system.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        only_root: bool,
     } -> ha_failover::Facts;
     Drbd { resource: String } -> Option<ha_failover::facts::Drbd>;
     Operate { resource: String, request: Box<Request> } -> ();
@@ -224,6 +227,10 @@ calls! {
     ListContainers { resource: String } -> Vec<ListedContainer>;
     CheckLimits { resource: String, name: String, limits: Limits } -> Vec<Finding>;
     SetLimits { resource: String, name: String, limits: Limits } -> ();
+    /// Turns a store's quotas on, and waits until they have counted.
+    CountUsage { resource: String } -> ();
+    /// Records that a move stops a container, or `only_if_stopped` has stopped it, and is to start it again.
+    StopForMove { resource: String, name: String, only_if_stopped: bool } -> ();
     /// Records that somebody has checked these items of the checklist.
     #[derive(Clone)]
     Tick(BTreeMap<String, examination::Tick>) -> ();
@@ -274,6 +281,8 @@ impl Call {
             | Call::TestFenceDevices(_)
             | Call::Examine(_) => minutes(30),
             Call::BackUp(_)
+            | Call::SetLimits(_)
+            | Call::CountUsage(_)
             | Call::PrepareRestore(_)
             | Call::RestorePath(_)
             | Call::CloneContainer(_)
@@ -308,6 +317,7 @@ mod tests {
                 Facts {
                     resource,
                     removing: None,
+                    only_root: false,
                 }
                 .into_call(),
                 r#"{"facts":{"resource":"r0"}}"#,

@@ -101,6 +101,7 @@ impl ListedContainer {
         };
         let state = match &self.state {
             Some(ContainerState::Stopped) if self.kept_stopped => "kept stopped".to_owned(),
+            Some(state) if self.unplaced => format!("{state}, not placed"),
             state => state
                 .as_ref()
                 .map_or("unknown".to_owned(), |it| it.to_string()),

@@ -1,5 +1,7 @@
 //! Checks the machines of a new cluster over ssh, and says what each still needs. It changes none of them.
 
+mod bridge;
+mod compare;
 mod facts;
 mod network;
 mod ports;
@@ -39,6 +41,8 @@ pub struct CheckMachines {
     pub disks: BTreeMap<String, PathBuf>,
     /// The bridge for the containers. The default is `br0`.
     pub bridge: String,
+    /// Whether a bridge that a node already has takes the place of that one. The default is true.
+    pub accepts_any_bridge: bool,
     /// The name and address of etcd's third machine.
     pub witness: Option<(String, IpAddr)>,
     /// The ssh destination of the backups.
@@ -133,9 +137,9 @@ impl Machine<'_> {
             .witness
             .as_ref()
             .map_or(String::new(), |(_, address)| address.to_string());
-        let (disk, bridge) = (quoted(&disk), quoted(&check.bridge));
         let output = self.run(&format!(
-            "disk={disk} bridge={bridge} witness={witness}\n{}",
+            "disk={} witness={witness}\n{}",
+            quoted(&disk),
             facts::SCRIPT
         ))?;
         self.facts = MachineFacts::parse(&output);
@@ -165,6 +169,7 @@ impl CheckMachines {
             nodes,
             disks: BTreeMap::new(),
             bridge: "br0".into(),
+            accepts_any_bridge: true,
             witness: None,
             backup_host: None,
         }
@@ -229,6 +234,10 @@ impl CheckMachines {
         }
         machines[local].gaps.splice(..0, unresolved);
         let hosts = Vec::from_iter(reached.iter().map(|(_, machine)| machine));
+        let nodes = Vec::from_iter(hosts.iter().copied().filter(|it| it.is_node));
+        for (at, node) in reached.iter().filter(|(_, it)| it.is_node) {
+            machines[*at].gaps.extend(compare::gaps(self, node, &nodes));
+        }
         // A listener could take a port from DRBD while that reconnects.
         let ports = match hosts.iter().find(|it| it.facts.is_in_cluster) {
             Some(member) => Err(format!("{} belongs to a cluster already", member.name)),
@@ -352,20 +361,6 @@ impl CheckMachines {
                 problem,
                 [format!("hostnamectl set-hostname {name}")],
             ));
-        }
-        if !facts.has_bridge {
-            let problem = format!("it has no bridge {}", self.bridge);
-            gaps.push(Gap::new(
-                GapKind::Bridge,
-                problem,
-                network::bridge(facts, &self.bridge),
-            ));
-        }
-        if !facts.without_ids.is_empty() {
-            let problem = "root has no subordinate IDs for unprivileged containers";
-            let tables = facts.without_ids.join(" ");
-            let command = format!("echo root:1000000:65536 | tee -a {tables}");
-            gaps.push(Gap::new(GapKind::Ids, problem, [command]));
         }
         let disk = self
             .disks

@@ -4,6 +4,7 @@ use std::io::IsTerminal;
 use std::process::{Command, ExitStatus};
 
 use ha_failover::{Cluster, Resource, Result};
+use ha_node::node::containers::OpenShell;
 use lxc_rs::{AttachCommand, Container, LxcPath};
 
 use crate::base::error::{Context, failed, usage};
@@ -76,7 +77,8 @@ impl<'a> Shell<'a> {
         ConsoleLog::of(self.resource, self.container)
     }
 
-    /// Runs `argv`, or a login shell if it is empty, as root with this process's standard streams.
+    /// Runs `argv`, or a login shell if it is empty, as root with this process's standard streams. Meanwhile a failing
+    /// health check does not restart the container.
     ///
     /// # Errors
     ///
@@ -93,6 +95,7 @@ impl<'a> Shell<'a> {
         if !container.is_up().context(what)? {
             return Err(failed(format!("{what}: it is not running")).remedy(remedy));
         }
+        let _shell = OpenShell::record(self.resource, self.container).context(what)?;
         let command = match argv.split_first() {
             Some((program, arguments)) => AttachCommand::new(program).args(arguments),
             None => AttachCommand::shell(LOGIN_SHELL),

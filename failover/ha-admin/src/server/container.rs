@@ -9,9 +9,11 @@ pub(super) mod export;
 mod guest;
 pub(super) mod limits;
 pub(super) mod listing;
+mod obstacles;
 mod template;
 
 pub(super) use self::clone::{inspect_clone, readdress};
+use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
@@ -20,11 +22,11 @@ use confined_fs::Dir;
 use ha_container::create::{NewRootfs, Source, await_freed_space};
 use ha_container::own_files::Relocation;
 use ha_container::subvolumes::remove_tree;
-use ha_container::{Usage, exposure};
+use ha_container::{Archive, Usage, exposure};
 use ha_failover::placement::is_plain_name;
 use ha_failover::preflight::mounts_outside_store;
 use ha_failover::{Cluster, Code, Finding, Resource, Result};
-use lxc_rs::{ConfigFile, Container, ContainerName, CreateSpec, LxcPath, Template};
+use lxc_rs::{ConfigFile, Container, ContainerName, CreateSpec, IdMap, LxcPath, Template};
 use nix::fcntl::{Flock, FlockArg};
 
 use crate::base::error::{Context, failed};
@@ -48,7 +50,11 @@ pub(super) fn host() -> Result<ContainerHost> {
     })
 }
 
-pub(super) fn inspect(cluster: &Cluster, new: &CreateContainer) -> Result<Inspection> {
+pub(super) fn inspect(
+    cluster: &Cluster,
+    new: &CreateContainer,
+    archive: Option<&Archive>,
+) -> Result<Inspection> {
     let resource = cluster.placement().resource(&new.resource)?;
     let (lxcpath, name) = (&resource.lxcpath, &new.name);
     let store = Dir::open(lxcpath).context("cannot open the lxcpath")?;
@@ -67,7 +73,7 @@ pub(super) fn inspect(cluster: &Cluster, new: &CreateContainer) -> Result<Inspec
             findings,
             built: true,
             unfinished,
-            systemd: guest::has_systemd(new),
+            systemd: guest::has_systemd(new, archive),
         });
     }
     if store.inode(name).is_ok() {
@@ -117,16 +123,26 @@ pub(super) fn inspect(cluster: &Cluster, new: &CreateContainer) -> Result<Inspec
             &resource.mount,
             resource,
         ));
+        findings.extend(obstacles::unwritable_mounts(name, &usage));
+        findings.extend(
+            archive
+                .into_iter()
+                .flat_map(|it| obstacles::in_archive(it, new, &usage)),
+        );
     }
     Ok(Inspection {
         findings,
         built: false,
         unfinished: true,
-        systemd: guest::has_systemd(new),
+        systemd: guest::has_systemd(new, archive),
     })
 }
 
-pub(super) fn build(cluster: &Cluster, new: &CreateContainer) -> Result<()> {
+pub(super) fn build(
+    cluster: &Cluster,
+    new: &CreateContainer,
+    archive: Option<&Archive>,
+) -> Result<()> {
     let node = cluster.node(&new.resource)?;
     let what = &format!("cannot create container {} from {}", new.name, new.source);
     let store = Dir::open(node_ops::paths::resolve(&node.resource().lxcpath)).context(what)?;
@@ -148,7 +164,7 @@ pub(super) fn build(cluster: &Cluster, new: &CreateContainer) -> Result<()> {
             removed.context(what)?;
         }
     }
-    let built = assemble(&staging, node.resource(), new, what).and_then(|()| {
+    let built = assemble(&staging, node.resource(), (new, archive), what).and_then(|()| {
         // No agent may start it before all nodes know it.
         node.operation()
             .keep_stopped(&new.name)
@@ -190,9 +206,16 @@ pub(super) fn finish(cluster: &Cluster, resource: &str, name: &str) -> Result<Ve
         .collect())
 }
 
-fn assemble(staging: &Dir, resource: &Resource, new: &CreateContainer, what: &str) -> Result<()> {
+fn assemble(
+    staging: &Dir,
+    resource: &Resource,
+    (new, archive): (&CreateContainer, Option<&Archive>),
+    what: &str,
+) -> Result<()> {
     let lxcpath = LxcPath::new(staging.path()).context(what)?;
-    let filled = fill(&lxcpath, new).context(what)?;
+    let planned = config::generate(new, ConfigFile::default())?;
+    let map = Usage::of(&staging.path().join(&new.name), &planned).id_map();
+    let filled = fill(&lxcpath, new, archive, &map).context(what)?;
     let home = staging.dir(&new.name).context(what)?;
     let (file, rootfs) = (
         home.path().join("config"),
@@ -242,7 +265,12 @@ fn complete(
     Ok(home.replace(UNFINISHED, lost.as_bytes(), 0o600, None)?)
 }
 
-fn fill(lxcpath: &LxcPath, new: &CreateContainer) -> ha_container::Result<NewRootfs> {
+fn fill(
+    lxcpath: &LxcPath,
+    new: &CreateContainer,
+    archive: Option<&Archive>,
+    map: &IdMap,
+) -> ha_container::Result<NewRootfs> {
     let container = ContainerName::new(new.name.as_str())?;
     let source = match &new.source {
         ContainerSource::Template { name, arguments } => {
@@ -253,7 +281,10 @@ fn fill(lxcpath: &LxcPath, new: &CreateContainer) -> ha_container::Result<NewRoo
             let home = Dir::open(lxcpath.as_path())?.dir(&new.name)?;
             return Ok(NewRootfs::of_template(home.dir("rootfs")?));
         }
-        ContainerSource::Archive(path) => Source::Archive(path),
+        ContainerSource::Archive(_) => Source::Archive(
+            archive.ok_or(io::Error::from(io::ErrorKind::NotFound))?,
+            map,
+        ),
         ContainerSource::Directory(path) => Source::Directory(path),
     };
     // The caller writes the configuration, with its restrictions and its ID map.

@@ -198,6 +198,13 @@ impl Collector {
         let journal = Journal::in_dir(&local.state_dir.join(name)).read();
         let recent = journal
             .and_then(|all| json(&&all.records[all.records.len().saturating_sub(records)..]));
+        // The digest of a placement with secrets is weak enough to find a short one.
+        let canonical = resource.canonical().to_string();
+        for text in recent.iter().chain([&canonical]) {
+            let digests = text.split("\"digest\":").skip(1);
+            let digests = digests.filter_map(|rest| rest.split('"').nth(1));
+            digests.for_each(|digest| self.redactor.add_candidate(digest));
+        }
         self.add(&format!("resources/{name}/journal.json"), recent);
         self.learn_secrets(resource);
     }

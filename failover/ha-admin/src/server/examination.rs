@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
+use ha_container::Usage;
 use ha_core::model::readiness;
 use ha_core::stored;
 use ha_failover::{Code, Facts, Finding, LastDrill, Resource, Result, Severity, status};
@@ -87,6 +88,13 @@ pub(super) fn examine(local: &Local, doctor: bool) -> Result<Examination> {
         found
             .replication
             .extend(replication(&files, resource, &status.facts));
+        let is_privileged = |container: &&String| {
+            Usage::read(&resource.lxcpath.join(container)).is_ok_and(|it| it.id_map().is_empty())
+        };
+        let seen = status.facts.containers.iter();
+        let seen = seen.filter(|(container, _)| status.facts.lxcpath.contains(container));
+        let privileged = seen.map(|(container, _)| container).filter(is_privileged);
+        (found.privileged).extend(privileged.map(|container| format!("{name}/{container}")));
         let store = Store {
             resource: Some(name),
             device: None,

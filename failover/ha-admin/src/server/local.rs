@@ -3,19 +3,22 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ha_container::Archive;
 use ha_core::stored;
 use ha_failover::facts::Drbd;
 use ha_failover::{
-    Cluster, Error, ErrorKind, Event, EventKind, Facts, Finding, Lock, Outcome, Placement, Request,
-    Result, operate, runtime,
+    Cluster, Error, ErrorKind, Event, EventKind, Facts, Finding, Lock, Node, Outcome, Placement,
+    Request, Result, operate, runtime,
 };
 use ha_node::node::containers::Hold;
 use node_ops::program::{self, Ended};
 
 use super::transfer::Transfer;
 use crate::base::error::Context;
+use crate::model::blueprint::{ContainerSource, CreateContainer};
 use crate::protocol::CommandOutput;
 
 pub(crate) struct Local {
@@ -25,6 +28,7 @@ pub(crate) struct Local {
     pub(super) program: PathBuf,
     reason: Option<String>,
     lock: Option<Lock>,
+    archive: Option<Arc<Archive>>,
     pub(super) transfer: Transfer,
     /// The containers that this session has stopped for a restore, each with its store.
     pub(super) holds: BTreeMap<(String, String), Hold>,
@@ -54,6 +58,7 @@ impl Local {
             program,
             reason: reason.map(str::to_owned),
             lock: None,
+            archive: None,
             transfer: Transfer::default(),
             holds: BTreeMap::new(),
         })
@@ -121,12 +126,29 @@ impl Local {
     }
 
     pub(super) fn facts(&self, resource: &str, removing: Option<&str>) -> Result<Facts> {
+        self.facts_with(resource, |node| {
+            removing.inspect(|container| node.ask_users_of(container));
+        })
+    }
+
+    pub(super) fn facts_with(&self, resource: &str, ask: impl FnOnce(&mut Node)) -> Result<Facts> {
         let mut node = self.cluster()?.node(resource)?;
         node.ask_holders(false);
-        if let Some(container) = removing {
-            node.ask_users_of(container);
-        }
+        ask(&mut node);
         node.facts()
+    }
+
+    /// The survey of the archive of a new container. Its plan and its build share one.
+    pub(super) fn archive(&mut self, new: &CreateContainer) -> Result<Option<Arc<Archive>>> {
+        let path = match &new.source {
+            ContainerSource::Archive(path) if path.is_file() => path,
+            _ => return Ok(None),
+        };
+        if self.archive.as_ref().is_none_or(|it| it.path() != path) {
+            let what = format!("cannot create container {} from {}", new.name, new.source);
+            self.archive = Some(Archive::survey(path).context(what)?.into());
+        }
+        Ok(self.archive.clone())
     }
 
     pub(super) fn drbd(&self, resource: &str) -> Result<Option<Drbd>> {

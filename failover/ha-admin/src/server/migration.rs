@@ -10,6 +10,7 @@ use super::suspension::SuspensionWatch;
 use super::transfer::{Program, Transfer};
 use crate::base::error::{Context, failed};
 use crate::model::backup_program::{Move, MoveState, MoveStep, Request};
+use crate::protocol::call;
 
 pub(super) fn inspect(local: &Local, what: Box<Move>, step: MoveStep) -> Result<MoveState> {
     let is_source = matches!(step, MoveStep::InspectSource);
@@ -55,6 +56,18 @@ pub(super) fn perform(local: &mut Local, what: Box<Move>, step: MoveStep) -> Res
         _ => None,
     };
     start(local, what, step)?.reply()
+}
+
+pub(super) fn mark_stop(local: &Local, stop: call::StopForMove) -> Result<()> {
+    let node = || local.cluster()?.node(&stop.resource);
+    let (mut watch, node) = (SuspensionWatch::new(node()?), node()?);
+    watch.run(move || {
+        if !stop.only_if_stopped || node.kept_stopped(&stop.name) {
+            let marked = node.operation().keep_stopped_for_move(&stop.name);
+            marked.context("cannot write to the store")?;
+        }
+        Ok(())
+    })
 }
 
 /// The resource in which a step works.

@@ -17,7 +17,7 @@ use crate::model::units::STATUSD;
 /// Logs in to the device of each peer, and reads its power state.
 pub(super) fn fence_devices(local: &Local) -> Result<Vec<String>> {
     let cluster = local.cluster()?;
-    let (mut tested, own) = (Vec::new(), own_bmc_address());
+    let (mut tested, own) = (Vec::new(), own_bmc_addresses());
     for resource in cluster
         .placement()
         .resources
@@ -30,7 +30,10 @@ pub(super) fn fence_devices(local: &Local) -> Result<Vec<String>> {
             .filter(|peer| resource.has_data(peer))
         {
             if !tested.contains(&(peer, &resource.fence)) {
-                if let Some(own) = own.filter(|own| has_address(&resource.fence, peer, *own)) {
+                if let Some(own) = own
+                    .iter()
+                    .find(|own| has_address(&resource.fence, peer, **own))
+                {
                     let why = format!("{own} is the BMC of {}, not of {peer}", cluster.name());
                     return Err(failed(why).remedy("give each node the address of its own BMC"));
                 }
@@ -41,16 +44,29 @@ pub(super) fn fence_devices(local: &Local) -> Result<Vec<String>> {
             }
         }
     }
-    Ok(tested
-        .iter()
-        .map(|(peer, _)| format!("the device reports {peer} as on"))
-        .collect())
+    let describe = |(peer, fence): &(&str, &Fence)| match fence {
+        Fence::Agent { .. } if own.is_empty() => format!(
+            "the device reports {peer} as on; whether it is this node's own BMC is unknown, because `ipmitool lan print` shows none"
+        ),
+        _ => format!("the device reports {peer} as on"),
+    };
+    Ok(tested.iter().map(describe).collect())
 }
 
-/// Asks this machine's BMC through the kernel, which needs no login. `None` without a BMC, or without `ipmitool`.
-fn own_bmc_address() -> Option<IpAddr> {
+/// Asks this machine's BMC through the kernel, which needs no login. There are none without a BMC or without `ipmitool`.
+fn own_bmc_addresses() -> Vec<IpAddr> {
+    let Some(first) = address_of_channel(None) else {
+        return Vec::new();
+    };
+    // A dedicated port and a shared one are different channels.
+    let others = (1..=11).filter_map(|channel| address_of_channel(Some(channel)));
+    others.chain([first]).collect()
+}
+
+fn address_of_channel(channel: Option<u8>) -> Option<IpAddr> {
     let mut command = Command::new("ipmitool");
     let command = command.args(["-I", "open", "lan", "print"]);
+    command.args(channel.map(|number| number.to_string()));
     let (_, output) = node_ops::program::run_for_output(command, Duration::from_secs(20)).ok()?;
     let output = String::from_utf8_lossy(&output);
     let mut fields = output.lines().filter_map(|line| line.split_once(':'));

@@ -217,6 +217,7 @@ impl Host {
         self.call(call::Facts {
             resource: resource.to_owned(),
             removing: None,
+            only_root: false,
         })
     }
 

@@ -1,7 +1,8 @@
 //! Carries out a [`Job`] on the calling thread.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use ha_failover::operate::{self, Guard};
 use ha_failover::placement::ContainerSpec;
@@ -24,6 +25,7 @@ use crate::host::{
 use crate::runtime::Notify;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const QUOTA_INTERVAL: Duration = Duration::from_secs(30);
 const STALL_PERIOD: Duration = Duration::from_secs(1);
 const GATEWAY_TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -33,6 +35,8 @@ pub(super) struct Runner {
     pub(super) sources: Sources,
     pub(super) exits: Arc<Exits>,
     pub(super) notify: Notify,
+    /// When the quotas of each store were last checked.
+    pub(super) quotas_checked: Arc<Mutex<BTreeMap<String, Instant>>>,
 }
 
 impl Runner {
@@ -46,7 +50,22 @@ impl Runner {
             .containers
             .iter()
             .all(|c| self.is_known_healthy(resource, c));
-        healthy.then(|| Output::Containers(ProbeFailures::new()))
+        (healthy && !self.are_quotas_due(name)).then(|| Output::Containers(ProbeFailures::new()))
+    }
+
+    fn are_quotas_due(&self, store: &str) -> bool {
+        let checked = self.quotas_checked.lock();
+        let checked = checked.unwrap_or_else(PoisonError::into_inner);
+        (checked.get(store)).is_none_or(|at| at.elapsed() >= QUOTA_INTERVAL)
+    }
+
+    fn check_quotas(&self, node: &Node) {
+        let store = &node.resource().name;
+        if self.are_quotas_due(store) {
+            node.repair_quotas();
+            let checked = self.quotas_checked.lock();
+            (checked.unwrap_or_else(PoisonError::into_inner)).insert(store.clone(), Instant::now());
+        }
     }
 
     fn is_known_healthy(&self, resource: &Resource, container: &ContainerSpec) -> bool {
@@ -185,6 +204,9 @@ impl Runner {
         let has_failed_check = failures.values().any(|trouble| *trouble != Trouble::Ended);
         if has_failed_check && let Ok(Some(peer)) = node.stalling_peer(STALL_PERIOD) {
             return Ok(Output::Stalled(peer));
+        }
+        if failures.is_empty() {
+            self.check_quotas(node);
         }
         Ok(Output::Containers(failures))
     }

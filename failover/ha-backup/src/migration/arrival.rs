@@ -9,9 +9,9 @@ use std::time::Duration;
 use bounded_read::Limit;
 use btrfs_ops::{Access, ReceiveOptions, ReceivedUuid, Subvolume};
 use confined_fs::{Dir, Flags, Loss};
-use ha_container::Budget;
 use ha_container::import::Import;
 use ha_container::subvolumes::{Quota, as_subvolume, remove_tree};
+use ha_container::{Budget, disk_limits};
 use node_ops::paths::resolve;
 use node_ops::{files, shown};
 
@@ -61,6 +61,12 @@ impl Arrival {
             add(&dir, remedy);
         }
         all
+    }
+
+    /// Fails unless the store can take so many bytes, and keep its reserve.
+    pub fn require_space(&self, bytes: u64) -> Result<()> {
+        let lxcpath = Dir::open(resolve(&self.0.lxcpath))?;
+        Budget::new(&lxcpath).reserve(bytes).at(&self.0.mount)
     }
 
     /// The subvolumes that earlier transfers have left in the pool.
@@ -223,6 +229,7 @@ fn seal_tree(parent: &Dir, name: &str, tree: &Tree, budget: &mut Budget<'_>) -> 
         flags: &tree.flags,
         quota: &Quota::default(),
         nested: &tree.nested,
+        may_refuse: true,
     };
     let mut lost = seal::seal(parent, &sealed, &Manifest::default(), budget)?;
     if tree.unrecorded > 0 {
@@ -254,8 +261,8 @@ fn assemble_home(pool: &Pool, source: &Home, budget: &mut Budget<'_>) -> Result<
         ..Manifest::default()
     };
     lineage::inherit(&home, &lineage)?;
-    if source.quotas().next().is_some() && btrfs_ops::qgroups(&home)?.is_none() {
-        btrfs_ops::enable_quotas(&home, false)?;
+    if source.quotas().next().is_some() {
+        disk_limits::count(&home)?;
     }
     lost.extend(seal_tree(&pool.dir, INCOMPLETE, tree, budget)?);
     pool.flush()?;

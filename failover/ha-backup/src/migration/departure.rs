@@ -1,12 +1,13 @@
 //! The steps of a move in its source store.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bounded_read::Limit;
+use btrfs_ops::{Content, Subvolume};
 use confined_fs::{Dir, Flow};
 use ha_container::migration::{OUTGOING, RECORD};
 use ha_container::own_files::{self, OwnFile, Reach, Relocation};
@@ -128,6 +129,28 @@ impl Departure {
         })))
     }
 
+    /// The bytes that the copy will take at least. Snapshots, metadata and compressed data come on top.
+    pub fn least_size(&self) -> Result<u64> {
+        let (home, mut extents) = (self.home()?, HashMap::new());
+        btrfs_ops::sync(&home)?;
+        for listed in subvolumes_below(&home)?.2 {
+            Subvolume::open_by_id(&home, listed.info.id)?.scan(|content| {
+                if let Content::Extent {
+                    address,
+                    bytes,
+                    compressed: false,
+                    ..
+                } = content
+                {
+                    // An extent that several files share counts once.
+                    let known: &mut u64 = extents.entry(address).or_default();
+                    *known = bytes.max(*known);
+                }
+            })?;
+        }
+        Ok(extents.values().sum())
+    }
+
     /// Records where the container goes, and whether it is to run there.
     pub fn begin(&self, to: &str, should_run: bool) -> Result<()> {
         let pool = self.pool()?;
@@ -139,6 +162,7 @@ impl Departure {
             stage: Stage::AtSource,
             to: to.to_owned(),
             should_run,
+            marks_its_stop: true,
         };
         let record = Record {
             progress,

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use btrfs_ops::{Access, Listed, Scope, SendOptions, SubvolId, Subvolume, SubvolumeInfo, Uuid};
+use btrfs_ops::{Access, Listed, Scope, SubvolId, Subvolume, SubvolumeInfo, Uuid};
 use confined_fs::{Destination, Dir, Flow};
 use ha_container::Bytes;
 use ha_container::subvolumes::{Quotas, remove_tree};
@@ -14,7 +14,7 @@ use node_ops::shown;
 use super::wire::{BackupSnapshot, Message, Tree, broken};
 use crate::catalogue::{State, components, entries, read_config};
 use crate::error::{Context, Result, ensure, error};
-use crate::layers::Layers;
+use crate::layers::{Layers, send_options};
 use crate::manifest::{FileFlags, Nested};
 use crate::mounted::{holder_of, strip};
 use crate::pieces::write_pieces;
@@ -234,9 +234,7 @@ impl<'a> Export<'a> {
                 Some(sibling) => Some(*sibling),
                 None => self.layers.parent(path, &info, &mut self.surveys)?,
             };
-            let options = parent
-                .into_iter()
-                .fold(SendOptions::new(), SendOptions::parent);
+            let options = send_options(parent);
             Message::Subvolume(name.clone()).write(self.output)?;
             write_pieces(subvolume.send(&options)?, self.output)
                 .map_err(broken)

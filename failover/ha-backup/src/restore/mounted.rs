@@ -65,6 +65,7 @@ impl MountedRestore<'_> {
                 name: name.as_ref(),
                 flags: &mounted.flags,
                 quota: &mounted.quota,
+                may_refuse: false,
                 nested: &mounted.nested,
             };
             lost.extend(seal(self.home, &tree, manifest, budget)?);

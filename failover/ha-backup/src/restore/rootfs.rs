@@ -3,9 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::io::{self, Read};
 
-use btrfs_ops::{
-    Access, ReceiveOptions, SendOptions, SubvolId, Subvolume, filesystem_info, receive,
-};
+use btrfs_ops::{Access, ReceiveOptions, SubvolId, Subvolume, filesystem_info, receive};
 use confined_fs::Dir;
 use ha_container::Budget;
 use ha_container::subvolumes::{Quota, remove_tree};
@@ -16,7 +14,7 @@ use crate::catalogue::{State, components};
 use crate::chain::Chains;
 use crate::error::{Result, error};
 use crate::event::{Event, Observer, observe_send};
-use crate::layers::Layers;
+use crate::layers::{Layers, send_options};
 use crate::layout::part_name;
 use crate::location::Streams;
 use crate::manifest::{Manifest, Nested};
@@ -133,9 +131,7 @@ impl Fetcher<'_, '_> {
                     return Ok(source);
                 }
                 let parent = self.layers.parent(name, info, &mut self.surveys)?;
-                let options = parent
-                    .into_iter()
-                    .fold(SendOptions::new(), SendOptions::parent);
+                let options = send_options(parent);
                 let send = |options: &_| into.receive(&mut source.send(options)?, name, None, true);
                 observe_send(self.observer, name, &source, options, send)?;
                 self.layers.add(name, info);

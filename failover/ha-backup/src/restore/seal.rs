@@ -7,9 +7,11 @@ use std::path::Path;
 use btrfs_ops::filesystem_info;
 use confined_fs::{Attributes, Dir, Flags, Inode, Locks, Loss, copy_content};
 use ha_container::Budget;
+use ha_container::disk_limits::{LEAST_ROOM, Limited};
 use ha_container::subvolumes::{self, Origin, Properties, Quota};
+use node_ops::shown;
 
-use crate::error::Result;
+use crate::error::{Result, ensure};
 use crate::manifest::{FileFlags, Manifest, Nested};
 
 /// A subvolume in the container's directory, and what it must get.
@@ -18,6 +20,9 @@ pub(crate) struct Tree<'a> {
     pub(crate) flags: &'a [FileFlags],
     pub(crate) quota: &'a Quota,
     pub(crate) nested: &'a [Nested],
+    /// Whether the original is still there, so that a copy which does not fit its limit can be refused. Otherwise the
+    /// limit is raised.
+    pub(crate) may_refuse: bool,
 }
 
 /// Returns what could not be set.
@@ -68,11 +73,25 @@ pub(crate) fn seal(
         true => Origin::SameFileSystem,
         false => Origin::Other,
     };
-    lost.extend(subvolumes::seal(
-        &rootfs,
-        &Vec::from_iter(nested.chain([top])),
-        origin,
-    )?);
+    let all = Vec::from_iter(nested.chain([top]));
+    lost.extend(subvolumes::seal(&rootfs, &all, origin)?);
+    for copy in Limited::among(&rootfs, &all)? {
+        let (path, used, limit) = (Path::new("/").join(&copy.path), copy.used, copy.limit);
+        let [used_mib, limit_mib] = [used, limit].map(|bytes| bytes.div_ceil(1 << 20));
+        ensure!(
+            !tree.may_refuse || used + LEAST_ROOM <= limit,
+            InvalidInput,
+            "the copy of {} takes {used_mib} MiB, which uses up its disk limit of {limit_mib} MiB; raise that with `failover set-container --disk`, and repeat the command",
+            shown(&copy.path)
+        );
+        if used > limit {
+            let raised = copy.make_room(home)? >> 20;
+            let what = format!(
+                "its disk limit of {limit_mib} MiB: the copy takes {used_mib} MiB, so the limit is {raised} MiB now"
+            );
+            lost.push(Loss::new(path, what));
+        }
+    }
     Ok(lost)
 }
 

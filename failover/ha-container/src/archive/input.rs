@@ -1,10 +1,10 @@
 //! Reads an archive, through its decompressor if it has one.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, BufReader, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdout, Command, Stdio};
 
 use bounded_read::Limit;
 
@@ -23,11 +23,14 @@ const FORMATS: [(&[u8], &str); 9] = [
     (b"\x89LZO", "lzop"),
 ];
 
+const BUFFER: usize = 64 << 10;
+
 pub(super) enum Input {
-    Plain(File),
+    Plain(BufReader<File>),
     Compressed {
         program: &'static str,
         child: Child,
+        output: BufReader<ChildStdout>,
         ended: bool,
     },
 }
@@ -42,7 +45,7 @@ impl Input {
             .is_ok();
         let format = FORMATS.iter().find(|(magic, _)| header.starts_with(magic));
         let Some(&(_, program)) = format.filter(|_| !is_tar) else {
-            return Ok(Self::Plain(file));
+            return Ok(Self::Plain(BufReader::with_capacity(BUFFER, file)));
         };
         let mut command = Command::new(program);
         command
@@ -50,17 +53,27 @@ impl Input {
             .stdin(file)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        let child = command.spawn().map_err(|error| {
+        let mut child = command.spawn().map_err(|error| {
             io::Error::new(
                 error.kind(),
                 format!("cannot run {program}, which the archive needs: {error}"),
             )
         })?;
+        let output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
         Ok(Self::Compressed {
             program,
             child,
+            output: BufReader::with_capacity(BUFFER, output),
             ended: false,
         })
+    }
+
+    /// Passes over so many bytes. If there are fewer, the next read finds the end.
+    pub(super) fn skip(&mut self, bytes: u64) -> io::Result<()> {
+        match self {
+            Self::Plain(file) => file.seek_relative(bytes.min(1 << 40).cast_signed()),
+            Self::Compressed { .. } => io::copy(&mut self.take(bytes), &mut io::sink()).map(drop),
+        }
     }
 
     /// Fails if the decompressor has. With `read_rest` it runs to its end, where it verifies its checksum.
@@ -72,6 +85,7 @@ impl Input {
             program,
             child,
             ended: true,
+            ..
         } = self
         else {
             return Ok(());
@@ -95,11 +109,8 @@ impl Read for Input {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
             Self::Plain(file) => file.read(buffer),
-            Self::Compressed { child, ended, .. } => {
-                let read = child
-                    .stdout
-                    .as_mut()
-                    .map_or(Ok(0), |output| output.read(buffer))?;
+            Self::Compressed { output, ended, .. } => {
+                let read = output.read(buffer)?;
                 *ended |= read == 0 && !buffer.is_empty();
                 Ok(read)
             }

@@ -9,6 +9,7 @@ use confined_fs::{Attributes, Flags, Owner, Special, Time};
 use tar_core::parse::{Limits, ParseEvent, ParsedEntry, Parser};
 use tar_core::{EntryType, PaxExtensions};
 
+use super::input::Input;
 use crate::error::invalid;
 
 const BLOCK: usize = 512;
@@ -52,8 +53,8 @@ pub(super) struct Member {
     pub(super) unsupported: Vec<String>,
 }
 
-pub(super) struct Members<R> {
-    input: R,
+pub(super) struct Members {
+    input: Input,
     parser: Parser,
     /// What was read ahead.
     buffer: Vec<u8>,
@@ -61,8 +62,8 @@ pub(super) struct Members<R> {
     left: u64,
 }
 
-impl<R: Read> Members<R> {
-    pub(super) fn new(input: R) -> Self {
+impl Members {
+    pub(super) fn new(input: Input) -> Self {
         let mut parser = Parser::new(Limits {
             max_metadata_size: LARGEST_HEADERS as u32,
             max_sparse_entries: 1 << 20,
@@ -78,7 +79,7 @@ impl<R: Read> Members<R> {
         }
     }
 
-    pub(super) fn input(&mut self) -> &mut R {
+    pub(super) fn input(&mut self) -> &mut Input {
         &mut self.input
     }
 
@@ -98,11 +99,9 @@ impl<R: Read> Members<R> {
     }
 
     pub(super) fn next(&mut self) -> io::Result<Option<Member>> {
-        let mut skipped = [0; 16 * BLOCK];
-        while self.left > 0 {
-            let length = self.left.min(skipped.len() as u64) as usize;
-            self.read(&mut skipped[..length])?;
-        }
+        let ahead = self.left.min(self.buffer.len() as u64);
+        self.buffer.drain(..ahead as usize);
+        self.input.skip(std::mem::take(&mut self.left) - ahead)?;
         loop {
             let event = self.parser.parse(&self.buffer);
             let event = event.map_err(|error| {

@@ -30,7 +30,8 @@ impl Scene {
         let top = Dir::open(&self.0).unwrap();
         top.remove_tree("root", |_| Ok::<_, Error>(false)).unwrap();
         let root = top.create_dir("root", 0o755).unwrap();
-        let result = unpack(&self.at("a.tar"), &root, &mut |_| Ok(()));
+        let result = Archive::survey(&self.at("a.tar"))
+            .and_then(|archive| unpack(&archive, None, &root, &mut |_| Ok(())));
         assert_eq!(top.dir("host").unwrap().names().unwrap(), ["marker"]);
         let marker = top.inode("host/marker").unwrap();
         assert_eq!(
@@ -155,6 +156,7 @@ fn unpacking_reserves_disk_space_for_extended_attributes() {
         Ok(())
     };
     let root = Dir::open(scene.at("host")).unwrap();
-    drop(unpack(&scene.at("a.tar"), &root, &mut count).unwrap());
+    let archive = Archive::survey(&scene.at("a.tar")).unwrap();
+    drop(unpack(&archive, None, &root, &mut count).unwrap());
     assert!(reserved >= 20 * 2 * 3000, "{reserved}");
 }

@@ -22,6 +22,11 @@ const WITHOUT_EFFECT: [&str; 9] = [
     "volatile.",
 ];
 
+/// The properties of a device that tell which one it is, and hold no secret.
+const HARMLESS: [&str; 7] = [
+    "connect", "listen", "network", "parent", "path", "source", "type",
+];
+
 type Table = BTreeMap<String, String>;
 
 pub(super) fn convert(text: &str) -> io::Result<Export> {
@@ -47,6 +52,8 @@ pub(super) fn convert(text: &str) -> io::Result<Export> {
     for (key, value) in &config {
         setting(&mut export, key, value);
     }
+    memory(&mut export, &config);
+    scalar(&instance["architecture"]).inspect(|name| export.architecture(name));
     let devices = part(&["expanded_devices", "devices"])
         .as_hash()
         .into_iter()
@@ -68,8 +75,10 @@ pub(super) fn convert(text: &str) -> io::Result<Export> {
                 interface(&mut export, name, device, &config)
             }
             _ => {
-                let all =
-                    Vec::from_iter(device.iter().map(|(key, value)| format!("{key}={value}")));
+                let shown = device
+                    .iter()
+                    .filter(|(key, _)| HARMLESS.contains(&key.as_str()));
+                let all = Vec::from_iter(shown.map(|(key, value)| format!("{key}={value}")));
                 export.lack(&format!("device {name}"), &all.join(","));
             }
         }
@@ -82,7 +91,7 @@ pub(super) fn convert(text: &str) -> io::Result<Export> {
 
 fn setting(export: &mut Export, key: &str, value: &str) {
     match key {
-        "limits.memory" => export.limit("memory.max", bytes(value), (key, value)),
+        "limits.memory" | "limits.memory.enforce" | "limits.memory.swap" => {}
         "limits.processes" => export.limit("pids.max", value.parse().ok(), (key, value)),
         "limits.cpu" => match value.parse::<u16>() {
             Ok(count @ 1..) => export.limit_cpus(count.into()),
@@ -91,10 +100,42 @@ fn setting(export: &mut Export, key: &str, value: &str) {
         "security.nesting" if is_true(value) => export.allow_nesting(),
         "security.nesting" | "security.privileged" => {}
         _ if WITHOUT_EFFECT.iter().any(|it| key.starts_with(it)) => {}
-        // The value may be a secret.
+        _ if key.starts_with("oci.") && export.init(&init_key(key), value) => {}
         _ if key.starts_with("environment.") => export.lack(key, "a variable"),
-        _ if key.starts_with("raw.") || key.starts_with("linux.") => export.lack(key, value),
-        _ => export.ignore(key, value),
+        _ if key.starts_with("linux.") => export.lack(key, value),
+        _ if ["oci.", "raw.", "systemd."]
+            .iter()
+            .any(|it| key.starts_with(it)) =>
+        {
+            export.lack_unseen(key)
+        }
+        _ if ["boot.", "limits.", "security."]
+            .iter()
+            .any(|it| key.starts_with(it)) =>
+        {
+            export.ignore(key, value)
+        }
+        _ => export.ignore_unseen(key),
+    }
+}
+
+fn init_key(key: &str) -> String {
+    key.replace("oci.entrypoint", "oci.cmd")
+        .replace("oci.", "lxc.init.")
+}
+
+/// With a memory limit, Incus allows no swap unless that has a size of its own.
+fn memory(export: &mut Export, config: &Table) {
+    let Some(limit) = config.get("limits.memory") else {
+        return;
+    };
+    let is_soft = (config.get("limits.memory.enforce")).is_some_and(|it| it == "soft");
+    let file = if is_soft { "memory.high" } else { "memory.max" };
+    export.limit(file, bytes(limit), ("limits.memory", limit));
+    if !is_soft && bytes(limit).is_some() {
+        let swap = config.get("limits.memory.swap").filter(|it| !is_true(it));
+        let swap = swap.and_then(|it| bytes(it)).unwrap_or(0);
+        export.set("lxc.cgroup2.memory.swap.max", &swap);
     }
 }
 
@@ -166,6 +207,7 @@ mod tests {
     limits.cpu: \"2\"
     limits.cpu.allowance: 50%
     limits.memory: 2GiB
+    raw.lxc: lxc.environment = KEY=secret
     volatile.eth0.hwaddr: 00:16:3e:00:00:07
   expanded_devices:
     data:
@@ -187,7 +229,7 @@ snapshots:
     fn the_backup_file_and_the_index_file_convert_to_the_same_settings() {
         let export = convert(BACKUP).unwrap();
         let settings = Vec::from_iter(export.settings.iter().map(|(_, value)| value.as_str()));
-        assert_eq!(settings, ["200000 100000", "2147483648"]);
+        assert_eq!(settings, ["200000 100000", "2147483648", "0"]);
         assert_eq!(
             (export.mac, export.unprivileged),
             (Some([0, 0x16, 0x3e, 0, 0, 7]), true)
@@ -196,6 +238,7 @@ snapshots:
             export.lacks,
             [
                 "environment.TOKEN: a variable",
+                "raw.lxc",
                 "device data: path=/data,source=/tank,type=disk",
                 "snapshots: 1"
             ]

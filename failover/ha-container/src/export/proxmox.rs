@@ -6,6 +6,9 @@ use super::settings::Export;
 const WITHOUT_EFFECT: &str = "cmode console debug description digest hostname lock nameserver onboot ostype parent \
                               protection searchdomain tags template timezone tty unused";
 
+/// What Proxmox applies to a container that lacks these keys.
+const DEFAULTS: [(&str, &str); 2] = [("memory", "512"), ("swap", "0")];
+
 pub(super) fn convert(text: &str, has_firewall: bool) -> Export {
     let mut export = Export::default();
     // The sections describe snapshots and pending changes.
@@ -22,7 +25,12 @@ pub(super) fn convert(text: &str, has_firewall: bool) -> Export {
         .filter(|key| kind(key) == "net");
     let first_net = first_net.min_by_key(|key| (key.len(), *key));
     let mut cpus: Option<f64> = None;
-    for &item @ (key, value) in &items {
+    let is_unset = |(key, _): &(&str, &str)| items.iter().all(|(given, _)| given != key);
+    for item @ (key, value) in items
+        .iter()
+        .copied()
+        .chain(DEFAULTS.into_iter().filter(is_unset))
+    {
         let mib = || value.parse::<u64>().ok()?.checked_mul(1 << 20);
         match kind(key) {
             "memory" => export.limit("memory.max", mib().filter(|it| *it > 0), item),
@@ -37,8 +45,8 @@ pub(super) fn convert(text: &str, has_firewall: bool) -> Export {
                 _ => export.ignore(key, value),
             },
             "unprivileged" => export.unprivileged = value == "1",
-            "arch" if value == "i386" => export.set("lxc.arch", &value),
-            "arch" => {}
+            "arch" => export.architecture(value),
+            "entrypoint" if export.init("lxc.init.cmd", value) => {}
             "features" => properties(value).for_each(|it| feature(&mut export, it)),
             "net" if Some(key) == first_net => network(&mut export, key, value),
             "rootfs" => {
@@ -54,9 +62,16 @@ pub(super) fn convert(text: &str, has_firewall: bool) -> Export {
                 limits.for_each(|(name, value)| export.ignore(key, &format!("{name}={value}")));
             }
             "mp" | "net" | "dev" | "hookscript" => export.lack(key, value),
-            _ if key.starts_with("lxc.") => export.lack(key, value),
+            "startup" => export.ignore(key, value),
+            _ if export.init(key, value) => {}
+            "entrypoint" | "env" => export.lack_unseen(key),
+            _ if key.starts_with("lxc.") => export.lack_unseen(key),
             other if WITHOUT_EFFECT.split(' ').any(|it| it == other) => {}
-            _ => export.ignore(key, value),
+            // The rest of a value with a line break has no key.
+            _ if !key
+                .chars()
+                .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit()) => {}
+            _ => export.ignore_unseen(key),
         }
     }
     if let Some(cpus) = cpus {
@@ -154,13 +169,34 @@ mod tests {
                 "mp1: /tank,mp=/tank",
                 "net10: name=eth1,bridge=vmbr1",
                 "net2: tag=30",
-                "lxc.hook.pre-start: /bin/true",
+                "lxc.hook.pre-start",
             ]
         );
         assert_eq!(
             export.ignored,
             ["startup: order=2", "mp0: size=8G", "the size of rootfs: 4G"]
         );
+    }
+
+    #[test]
+    fn defaults_and_the_entrypoint_are_converted_and_no_variable_is_repeated() {
+        let export = convert(
+            "entrypoint: /bin/serve -d\nenv: A=secret\0B=secret\nlxc.environment.runtime: C=secret\n\
+             lxc.init.uid: 70\nfuture: secret\narch: riscv64\n",
+            false,
+        );
+        assert_eq!(
+            settings(&export),
+            [
+                "lxc.init.cmd = /bin/serve -d",
+                "lxc.init.uid = 70",
+                "lxc.cgroup2.memory.max = 536870912",
+                "lxc.cgroup2.memory.swap.max = 0",
+            ]
+        );
+        assert_eq!(export.lacks, ["env", "lxc.environment.runtime"]);
+        assert_eq!(export.ignored, ["future"]);
+        assert_eq!(export.foreign_architecture.as_deref(), Some("riscv64"));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 const CPU_PERIOD: f64 = 100_000.0;
 
 /// What an archive says about its container. Only numbers and checked names become settings, so an archive cannot make
-/// the host run or mount anything.
+/// the host run or mount anything. Of a setting that may hold a secret, only the name is repeated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -21,6 +21,8 @@ pub struct Export {
     pub addresses: Vec<IpAddr>,
     /// Whether it ran in a user namespace.
     pub unprivileged: bool,
+    /// The architecture of its programs, if this host has another.
+    pub foreign_architecture: Option<String>,
     /// LXC's keys and values for its limits and features. Those of the first interface begin with `lxc.net.0.`.
     pub settings: Vec<(String, String)>,
     /// The data, devices and networks that it had, and that an import lacks.
@@ -51,6 +53,45 @@ impl Export {
     pub(super) fn lack(&mut self, key: &str, value: &str) {
         self.lacks
             .push(shown(&format!("{key}: {value}")).to_string());
+    }
+
+    pub(super) fn lack_unseen(&mut self, key: &str) {
+        self.lacks.push(shown(key).to_string());
+    }
+
+    pub(super) fn ignore_unseen(&mut self, key: &str) {
+        self.ignored.push(shown(key).to_string());
+    }
+
+    /// Converts a setting of its first process, which is `key` in LXC's terms. Returns whether it is one.
+    pub(super) fn init(&mut self, key: &str, value: &str) -> bool {
+        let is_valid = match key {
+            "lxc.init.cmd" | "lxc.init.cwd" => !value.contains(char::is_control),
+            "lxc.init.uid" | "lxc.init.gid" => value.parse::<u16>().is_ok(),
+            "lxc.signal.halt" => value.chars().all(|c| c.is_ascii_alphanumeric() || c == '+'),
+            _ => false,
+        };
+        if is_valid && !value.is_empty() && (key, value) != ("lxc.init.cmd", "/sbin/init") {
+            self.set(key, &value);
+        }
+        is_valid
+    }
+
+    /// Takes the name that Debian or the kernel has for it.
+    pub(super) fn architecture(&mut self, name: &str) {
+        let (host, is_32_bit) = match name {
+            "amd64" | "x86_64" => ("x86_64", false),
+            "i386" | "i686" => ("x86_64", true),
+            "arm64" | "aarch64" => ("aarch64", false),
+            "armhf" | "armv7l" => ("aarch64", true),
+            "riscv64" => ("riscv64", false),
+            _ => return,
+        };
+        if host != std::env::consts::ARCH {
+            self.foreign_architecture = Some(name.to_owned());
+        } else if is_32_bit {
+            self.set("lxc.arch", &"linux32");
+        }
     }
 
     pub(super) fn ignore(&mut self, key: &str, value: &str) {

@@ -76,6 +76,7 @@ pub enum Subcommand {
     Start,
     StartContainer,
     Stop,
+    StopContainer,
     Switch,
     Takeover,
     Up,
@@ -181,6 +182,7 @@ impl Advice {
                 | S::Resync
                 | S::Restart
                 | S::StartContainer
+                | S::StopContainer
                 | S::WipeMetadata
                 | S::Unknown,
             )

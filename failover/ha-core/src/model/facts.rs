@@ -289,6 +289,21 @@ pub struct ContainerFacts {
     /// Whether an operator has stopped it until further notice.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub kept_stopped: bool,
+    /// Whether it is kept stopped only for a move to another store, and is to run afterwards.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub start_pending: bool,
+    /// Whether such a move has ended without starting it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub start_overdue: bool,
+    /// The store that has its copy, if it is the retired original of a move that has not ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_to: Option<String>,
+    /// Whether `failover shell` is open in it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shell_open: bool,
+    /// Its disk limit, if it has one. Only a status reads that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quota: Option<QuotaFacts>,
     /// Whether a restore or rollback has exchanged only some of its files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub half_restored: bool,
@@ -314,6 +329,11 @@ impl ContainerFacts {
             bridges: Vec::new(),
             init_pid: None,
             kept_stopped: false,
+            start_pending: false,
+            start_overdue: false,
+            moved_to: None,
+            shell_open: false,
+            quota: None,
             half_restored: false,
             planted_link: None,
             addresses: Vec::new(),
@@ -335,6 +355,15 @@ impl ContainerFacts {
             Some(ContainerState::Running | ContainerState::Monitored)
         )
     }
+}
+
+/// The disk limit of a container's root file system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QuotaFacts {
+    /// The bytes that count against it; `None` while the kernel has no valid figure.
+    pub used: Option<u64>,
+    /// The limit, in bytes.
+    pub limit: u64,
 }
 
 /// A container's state.

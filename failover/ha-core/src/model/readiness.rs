@@ -130,6 +130,8 @@ pub const TABLE: &[Rule] = table! {
     ContainerAutostart             Nothing    ContainerConfig "autostart",
     DiskUnusable                   Nothing    NodeConfig,
     NodeBehind                     Nothing    NodeConfig,
+    QuotaFull                      Nothing    ContainerConfig,
+    QuotaNotCounted                Nothing    ContainerConfig,
 };
 
 impl Rule {

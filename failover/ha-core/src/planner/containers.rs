@@ -68,7 +68,10 @@ impl<'a> Planner<'a> {
             }
         }
         let name = spec.name.clone();
-        if !self.is_kept_stopped(container) {
+        // The operator's stop replaces that of a move, which would start the container again.
+        let facts = self.facts.containers.get(container);
+        let awaits_start = facts.is_some_and(|it| it.start_pending && !it.running());
+        if !self.is_kept_stopped(container) || awaits_start {
             self.add_step(
                 Action::KeepStopped { name: name.clone() },
                 QUICK_STEP_DEADLINE,

@@ -242,11 +242,17 @@ pub(super) fn follow(
                 && status.is_active_on(owner)
             {
                 let why = format!("{target} could not start {name}; it is active on {owner} again");
-                return finish(Outcome::Undone {
+                let undone = Outcome::Undone {
                     step: "start".to_owned(),
                     cause: Failure::new(FailureKind::Failed, why)
                         .remedy(format!("see `failover history {name}` on {target}")),
                     lasting: Vec::new(),
+                };
+                return finish(match service_on(cluster, resource, owner) {
+                    Outcome::Incomplete { failed } => {
+                        super::coordinate::partly_undone(undone, failed)
+                    }
+                    _ => undone,
                 });
             }
         }

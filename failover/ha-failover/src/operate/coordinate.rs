@@ -127,7 +127,8 @@ impl Coordinator<'_> {
             report.advice = Some(format!("{name} is active on {node} again"));
             return;
         }
-        if matches!(back.outcome, Outcome::Incomplete { .. }) {
+        if let Outcome::Incomplete { failed } = back.outcome {
+            report.outcome = partly_undone(report.outcome.clone(), failed);
             report.advice = Some(format!(
                 "{name} is active on {node} again, but not everything has started; see `failover status {name}`"
             ));
@@ -338,6 +339,32 @@ impl Coordinator<'_> {
 
     fn report(&self, outcome: Outcome) -> Report {
         Report::new(&self.resource.name, outcome, Duration::ZERO)
+    }
+}
+
+/// A rollback that has left a container down is not complete, so its exit status must not say so.
+pub(super) fn partly_undone(outcome: Outcome, not_undone: Vec<(String, Failure)>) -> Outcome {
+    let (step, cause, lasting) = match outcome {
+        Outcome::Undone {
+            step,
+            cause,
+            lasting,
+        } => (step, cause, lasting),
+        Outcome::Elsewhere {
+            node,
+            exit: exit::UNDONE | exit::REFUSED,
+            text,
+        } => {
+            let cause = Failure::new(FailureKind::Failed, text);
+            (format!("start on {node}"), cause, Vec::new())
+        }
+        other => return other,
+    };
+    Outcome::Failed {
+        step,
+        cause,
+        not_undone,
+        lasting,
     }
 }
 

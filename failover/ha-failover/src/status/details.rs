@@ -104,6 +104,11 @@ impl Status {
                 .map_or_else(|| "not visible here".to_owned(), ToString::to_string);
             let state = match container.kept_stopped {
                 true => format!("{state} (kept stopped)"),
+                false if container.shell_open => {
+                    format!(
+                        "{state} (a shell is open, so a failing health check causes no restart)"
+                    )
+                }
                 false => state,
             };
             lines.push(

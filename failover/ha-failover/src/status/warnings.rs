@@ -3,7 +3,8 @@
 use super::problem::Problem;
 use crate::control::agent::Health;
 use ha_core::finding::Code;
-use ha_core::model::facts::{Facts, Role};
+use ha_core::human;
+use ha_core::model::facts::{Facts, QuotaFacts, Role};
 use ha_core::model::records::checks::CheckKind;
 use ha_core::model::records::lock::Working;
 use ha_core::model::request::BEGINS_TO_SERVE;
@@ -60,12 +61,51 @@ pub(super) fn warnings(
         .filter(|a| a.held.is_none())
         .flat_map(|a| &a.ready)
     {
-        if !ready && facts.containers.get(container).is_some_and(|c| c.running()) {
+        let seen = facts.containers.get(container);
+        if let Some(seen) = seen.filter(|it| !ready && it.running()) {
+            let shell = match seen.shell_open {
+                true => ", and is not restarted while `failover shell` is open in it",
+                false => "",
+            };
             add(
                 Code::ContainerState,
-                format!("container {container} fails its health check on {node}").into(),
+                format!("container {container} fails its health check on {node}{shell}").into(),
             );
         }
+    }
+    for (container, seen) in &facts.containers {
+        if seen.start_overdue && !seen.running() && !facts.interrupted_moves.contains_key(container)
+        {
+            add(
+                Code::ContainerState,
+                advice!(
+                    "container {container} has not started after its move; `failover logs {name}/{container}` may show why. Run {}, or `stop-container` to leave it stopped",
+                    Run::StartContainer.of(name).with(container).on(node)
+                ),
+            );
+        }
+        if let Some(QuotaFacts {
+            used: Some(used),
+            limit,
+        }) = seen.quota
+            && used >= limit - limit / 10
+            && !seen.kept_stopped
+        {
+            let [used, limit] = [used, limit].map(human::bytes);
+            add(
+                Code::QuotaFull,
+                format!(
+                    "container {container} has used {used} of its disk limit of {limit}; delete files in it, or run `failover set-container {name} {container} --disk SIZE`"
+                ).into(),
+            );
+        }
+    }
+    let mut quotas = facts.containers.values().filter_map(|it| it.quota);
+    if quotas.any(|it| it.used.is_none()) {
+        let text = format!(
+            "Btrfs is counting the disk usage in {name} again; until it has finished, the disk limits may not hold"
+        );
+        add(Code::QuotaNotCounted, text.into());
     }
     for (container, to) in &facts.interrupted_moves {
         let resume = Run::MoveContainer.of(name).with(container);

@@ -33,8 +33,12 @@ impl ChangeDetector {
     /// elsewhere. Call it before reading the status, because a restart replaces the cgroup.
     pub(super) fn follow_containers(&mut self) {
         let running = lxc_rs::monitors().unwrap_or_default();
-        let events = |(_, name)| format!("/sys/fs/cgroup/lxc.payload.{name}/cgroup.events").into();
-        self.cgroups = follow(running.into_iter().map(events));
+        // One that another tool has started is not below our parent.
+        let events = |(_, name)| {
+            [ha_container::parent_cgroup::NAME, "."]
+                .map(|dir| format!("/sys/fs/cgroup/{dir}/lxc.payload.{name}/cgroup.events").into())
+        };
+        self.cgroups = follow(running.into_iter().flat_map(events));
     }
 
     fn drbd_changed(&mut self) -> bool {

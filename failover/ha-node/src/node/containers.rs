@@ -6,6 +6,8 @@ mod create;
 mod delete;
 mod health;
 pub mod mount_guard;
+mod quotas;
+mod shells;
 mod stopped;
 pub(crate) mod usage;
 
@@ -15,8 +17,8 @@ use std::sync::{Arc, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use crate::node::Operation;
-use crate::state::owner;
-use ha_container::{Usage, planted_links};
+use crate::state::{change, owner};
+use ha_container::{Usage, migration, parent_cgroup, planted_links};
 use lxc_rs::{Container, ContainerName, LxcPath, Outcome, PreparedCall, StartOptions, State};
 
 use super::Node;
@@ -40,6 +42,8 @@ pub use console::console_logs;
 pub use create::NewContainer;
 pub use delete::delete_tree;
 pub use health::Trouble;
+use quotas::StoreQuotas;
+pub use shells::OpenShell;
 pub use stopped::Hold;
 
 /// A process loads liblxc within this; on a machine that is busier it is not waited for.
@@ -66,7 +70,16 @@ impl Node {
         }
         if lxcpath.is_some() {
             let (mut roots, mut lower) = (Vec::new(), BTreeMap::new());
+            let quotas = self.shows().then(|| StoreQuotas::read(&self.resource));
+            let quotas = quotas.flatten();
             for (name, facts) in &mut all {
+                if facts.kept_stopped {
+                    facts.start_pending = self.is_stopped_for_move(name);
+                    facts.start_overdue =
+                        facts.start_pending && !change::is_admin_command_running();
+                    facts.moved_to = migration::retired_to(&self.resource.lxcpath, name);
+                }
+                facts.shell_open = facts.running() && OpenShell::exists(&self.resource, name);
                 let Ok(usage) = Usage::read(&self.resource.lxcpath.join(name)) else {
                     continue;
                 };
@@ -74,6 +87,7 @@ impl Node {
                     !facts.running() && ha_backup::is_half_restored(&self.resource.lxcpath, name);
                 facts.planted_link = planted_links::find(&usage, &[]);
                 facts.addresses = usage.static_addresses();
+                facts.quota = quotas.as_ref().and_then(|it| it.limit_of(&usage));
                 let layers = usage.rootfs().into_iter().flat_map(|it| it.layers());
                 let mut layers = Vec::from_iter(layers.map(node_ops::paths::resolve));
                 let own = layers.pop();
@@ -82,6 +96,7 @@ impl Node {
                     false => lower.extend(layers.into_iter().map(|layer| (layer, name))),
                 }
             }
+            quotas.inspect(|it| it.repair(self));
             for (root, facts) in roots {
                 if let Some(clone) = lower.get(&root) {
                     facts.problem = Some(format!(
@@ -281,6 +296,7 @@ impl Operation<'_> {
         if let Some(usage) = &usage {
             options = mount_guard::guard(name, usage, &self.node.helper)?;
             self.node.require_free_addresses(name, usage)?;
+            options = parent_cgroup::join(usage, options);
         }
         let epoch = match self.records.state.ledger() {
             Ok(ledger) => ledger.epoch,
@@ -310,7 +326,13 @@ impl Operation<'_> {
             format!("starting on {}, epoch {epoch}", self.node.name),
         );
         let outcome = self.change("started", || {
-            container.start(&log.begin(&container, &remark, options), deadline)
+            let options = log.begin(&container, &remark, options);
+            let start = || container.start(&options, deadline);
+            let answers = |started: &_| !matches!(started, Ok(Outcome::Unknown(_)));
+            match StoreQuotas::read(self.resource).zip(usage) {
+                Some((quotas, usage)) => quotas.without_limits(&usage, start, answers),
+                None => start(),
+            }
         })?;
         let started = match outcome {
             // Its init was executed; if it has ended since, there is no service.

@@ -54,6 +54,11 @@ impl Node {
         self.scope.users_of = Some(Data::All(container.to_owned()));
     }
 
+    /// The same for the replacement of its root file system alone.
+    pub fn ask_users_of_root(&mut self, container: &str) {
+        self.scope.users_of = Some(Data::Root(container.to_owned()));
+    }
+
     /// The other containers of this host.
     pub(super) fn neighbours(&self, container: &str) -> Neighbours {
         Neighbours::read(&self.resource.lxcpath.join(container), self.all_lxcpaths())

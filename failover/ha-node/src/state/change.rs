@@ -61,7 +61,7 @@ pub fn unreadable_applied_record(state_dir: &Path, node: &str) -> Option<Finding
 
 /// Whether a command that changes the configuration is running, which shows in its holding the
 /// configuration's lock.
-fn is_admin_command_running() -> bool {
+pub(crate) fn is_admin_command_running() -> bool {
     lock::find_holder(&runtime::resolve(stored::ADMIN_LOCK.name)).is_some()
 }
 

@@ -71,6 +71,14 @@ impl Host {
                     violation("a file of the host has changed", format!("{node}: {it}"))
                 }));
         }
+        for (id, container) in &state.containers() {
+            if container
+                .beside
+                .contains_key(crate::observation::BEYOND_LIMIT)
+            {
+                violations.push(violation("a disk limit does not hold", id.to_string()));
+            }
+        }
         for (id, container) in state
             .containers()
             .iter()

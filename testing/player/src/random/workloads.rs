@@ -3,7 +3,7 @@
 use testkit::BOTH;
 
 use super::generator::{Draw, Table};
-use crate::observation::SERVICE_DIR;
+use crate::observation::{BEYOND_LIMIT, SERVICE_DIR};
 
 /// More would make each observation slow, and fill the stores.
 pub(super) const MOST_CONTAINERS: usize = 7;
@@ -57,8 +57,9 @@ pub(super) fn new_container(d: &mut Draw<'_>) -> Option<String> {
     let options = [
         "",
         "",
-        "--unprivileged",
-        "--unprivileged --no-network",
+        "--privileged",
+        "--privileged --no-network",
+        "--disk 10M --memory 128M",
         "--no-start",
         "--ready 'exec:test -d /data'",
         "--address 10.3.0.$N/16",
@@ -196,6 +197,17 @@ pub(super) const ALL: Table<String> = &[
         let metadata = d.one_of(&["", "; split -a 6 -b 1900 /dev/zero"]);
         d.text(&format!(
             "$S? mkdir -p filler; cd filler; {data}{metadata}\n  repair rm -rf filler"
+        ))
+    }),
+    (4, |d| {
+        // A container with a small disk limit tries to exceed it, and then uses it up.
+        d.guest().filter(|it| it.subvolume)?;
+        let limit = d.one_of(&["", "$S.active? failover set-container $S $C --disk 10M\n"]);
+        d.text(&format!(
+            "{limit}$S? cd containers/$C/rootfs || exit; [ \"$(btrfs qgroup show --raw -rf . | awk '/^0/ {{ print $4 }}')\" = 10485760 ] || exit\n\
+             > mkdir -p filler; ! fallocate -l 11M filler/all || touch ../{BEYOND_LIMIT}; rm -f filler/all\n\
+             > for n in $(seq 40); do fallocate -l 256K filler/$n || break; done\n  \
+               repair for name in $(ls containers); do ! [ -d containers/$name/rootfs/filler ] || failover set-container $S $name --disk none; done"
         ))
     }),
     (1, |d| {

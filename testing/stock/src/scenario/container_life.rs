@@ -26,9 +26,7 @@ btrfs subvolume snapshot -r srv/data srv/data/layer"
         )?;
         op.run(
             node,
-            &format!(
-                "failover create-container r0 web --rootfs {SOURCE} --unprivileged --no-network"
-            ),
+            &format!("failover create-container r0 web --rootfs {SOURCE} --no-network"),
         )?;
         self.is_whole("web", "first")?;
 

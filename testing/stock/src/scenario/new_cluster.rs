@@ -35,7 +35,7 @@ impl Scenario<'_> {
         )?;
         op.run(
             Node::One,
-            "failover create-container r0 db --unprivileged --memory 1G --address 10.1.0.20/24 --ready tcp:3306 \
+            "failover create-container r0 db --memory 1G --address 10.1.0.20/24 --ready tcp:3306 \
              --template download -- -d debian -r $(. /etc/os-release; echo $VERSION_CODENAME) -a amd64",
         )?;
         op.run(Node::Two, "failover containers | grep '/ 1.*GiB'")?;

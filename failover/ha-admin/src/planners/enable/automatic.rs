@@ -18,11 +18,12 @@ use crate::model::files::Files;
 use crate::model::named::{ETCD_CA, ETCD_CLIENT, ETCD_CLIENT_KEY, NamedFile};
 use crate::plan::Plan;
 use crate::planners::change::{Activation, Change, Stage};
+use crate::planners::retire_keys::replace_etcd_authority;
 use crate::planners::survey::{NodeSurvey, Survey};
 use crate::protocol::{ENABLE_AUTOMATIC, call};
 use crate::session::hosts::Hosts;
 
-pub(super) const AGENT_UNIT: &str = "failover-agent.service";
+pub(crate) const AGENT_UNIT: &str = "failover-agent.service";
 pub(super) const BOOT_UNIT: &str = "ha-failover-boot.service";
 const HEARTBEAT_PORT: i64 = 7700;
 /// The key's own default raises false alarms on a saturated node.
@@ -169,15 +170,7 @@ impl EnableAutomatic {
         };
         let is_ready = survey.unreachable.is_empty();
         let etcd = (is_ready && (witness.is_some() || present.as_ref().is_some_and(is_managed)))
-            .then(|| {
-                EtcdSurvey::take(
-                    hosts,
-                    &survey,
-                    witness,
-                    self.timing(present.as_ref()),
-                    &|_| true,
-                )
-            })
+            .then(|| EtcdSurvey::take(hosts, &survey, witness, self.timing(present.as_ref())))
             .transpose()?;
         self.plan_from(&survey, etcd.as_ref())?.bound(hosts)
     }
@@ -487,6 +480,7 @@ impl EnableAutomatic {
             return Err(usage("a client lease needs etcd").remedy("omit --client-lease"));
         }
         change.local().placement()?;
+        let last = change.next();
         if let Some(tiebreaker) = &tiebreaker {
             quorum::convert(&mut plan, survey, change, &resources, tiebreaker, &model)?;
         } else {
@@ -513,6 +507,9 @@ impl EnableAutomatic {
         let watchdog = model.get("watchdog").and_then(Item::as_str) != Some(text_of(Watchdog::Off));
         let heartbeat = model.contains_key("heartbeat");
         start_agents(&mut plan, survey, &agents, &resources, watchdog, heartbeat);
+        if let Some(etcd) = etcd.filter(|it| it.has_retired_keys()) {
+            replace_etcd_authority(&mut plan, etcd, last)?;
+        }
         Ok(plan)
     }
 }

@@ -25,7 +25,7 @@ use crate::planners::survey::Survey;
 use crate::protocol::call;
 use crate::session::hosts::Hosts;
 
-const HOST_ALIAS: &str = "ha-failover-backup";
+pub(crate) const HOST_ALIAS: &str = "ha-failover-backup";
 const HOST_KEYS: &str = include_str!("backups/host_keys.sh");
 const KEY_FUNCTIONS: &str = include_str!("backups/key.sh");
 
@@ -121,7 +121,7 @@ pub(crate) struct Login {
 
 impl Login {
     /// Keeps the `present` key, if there is one.
-    fn prepare(
+    pub(crate) fn prepare(
         hosts: &Hosts,
         host: &str,
         present: Option<&NamedFile>,
@@ -167,11 +167,11 @@ impl Login {
         format!("{KEY_FUNCTIONS}{function} {arguments}\n")
     }
 
-    fn revoke_script(&self) -> String {
+    pub(crate) fn revoke_script(&self) -> String {
         self.script("revoke", &[])
     }
 
-    fn authorize_script(&self, dir: &str) -> String {
+    pub(crate) fn authorize_script(&self, dir: &str) -> String {
         self.script("authorize", &[&self.forced_command, dir])
     }
 }

@@ -91,13 +91,12 @@ pub(crate) fn machine_of(hosts: &Hosts, survey: &Survey, name: &str, address: Ip
 }
 
 impl EtcdSurvey {
-    /// Without `witness`, the present one stays. Only the machines that `concerns` accepts are inspected.
+    /// Without `witness`, the present one stays.
     pub(crate) fn take(
         hosts: &Hosts,
         survey: &Survey,
         witness: Option<&Witness>,
         timing: Timing,
-        concerns: &dyn Fn(&str) -> bool,
     ) -> Result<Self> {
         let nodes = survey.data_nodes();
         if nodes.len() != 2 {
@@ -163,11 +162,11 @@ impl EtcdSurvey {
         let (mut members, mut machines) = (Vec::new(), Vec::new());
         for (name, mut address) in addresses {
             let machine = machine_of(hosts, survey, &name, address);
-            let facts = match concerns(&name).then(|| machine.inspect(hosts)).transpose() {
+            let facts = match machine.inspect(hosts) {
                 Err(e) if e.kind() == ErrorKind::Peer && !is_new && matches!(machine, Machine::Other(_)) => {
                     Err(e.remedy("start it, or name another machine with --witness; --witness-ssh selects another login"))
                 }
-                facts => facts.map(Option::unwrap_or_default),
+                facts => facts,
             };
             // A node that has another address now gets a new member, like one that has lost its data.
             let has_moved =
@@ -218,6 +217,12 @@ impl EtcdSurvey {
             machines,
             replaced,
         })
+    }
+
+    /// Whether a witness is replaced, or the replacement of the certificate authority was interrupted.
+    pub(super) fn has_retired_keys(&self) -> bool {
+        let authorities = &self.ensemble.certificates.ca.certificate;
+        self.replaced.is_some() || authorities.matches("BEGIN CERTIFICATE").count() > 1
     }
 
     fn check(&self, plan: &mut Plan<'_>, index: usize) -> Option<&str> {

@@ -350,6 +350,9 @@ impl Cluster<'_> {
                     r.name, c.name
                 ))
             })
+            .chain(self.nodes.iter().flat_map(|(_, node)| &node.privileged).map(|name| {
+                done(format!("{name} is privileged, so its root can take over the node"))
+            }))
             .collect()
     }
 

@@ -17,15 +17,24 @@ pub(super) struct MachineFacts {
     pub(super) towards_witness: Option<IpAddr>,
     /// The interface of the default route.
     pub(super) uplink: Option<String>,
-    pub(super) gateway: Option<String>,
-    /// The interfaces that use DHCP.
-    pub(super) dynamic: Vec<String>,
+    /// Such as `bond`; `None` for a network card.
+    pub(super) uplink_kind: Option<String>,
+    /// The file with which systemd-networkd configures it.
+    pub(super) network_file: Vec<String>,
+    pub(super) network_has_drop_ins: bool,
+    /// If ifupdown configures it: each line of its files, as `FILE:NUMBER:TEXT`.
+    pub(super) interfaces: Vec<String>,
     /// The network cards that belong to no bridge or bond.
     pub(super) cards: Vec<String>,
-    pub(super) has_bridge: bool,
+    pub(super) bridges: Vec<String>,
+    pub(super) has_ifupdown: bool,
     pub(super) has_networkd: bool,
-    /// The tables of subordinate IDs that have no range for root.
-    pub(super) without_ids: Vec<String>,
+    /// The beginnings of root's first usable ranges of user and group IDs.
+    pub(super) first_ids: [Option<String>; 2],
+    /// The chains of nftables that filter what arrives, each as `FAMILY TABLE CHAIN`.
+    pub(super) input_chains: Vec<String>,
+    /// That of `failover`.
+    pub(super) release: Option<String>,
     pub(super) lacks_disk: bool,
     pub(super) other_disks: Vec<String>,
     /// The signatures and mount points of the disk.
@@ -53,12 +62,17 @@ impl MachineFacts {
                 .collect(),
             towards_witness: all("source").pop().and_then(|it| it.parse().ok()),
             uplink: all("uplink").pop(),
-            gateway: all("gateway").pop(),
-            dynamic: all("dynamic"),
+            uplink_kind: all("uplink_kind").pop(),
+            network_file: all("network_line"),
+            network_has_drop_ins: has("network_drop_ins"),
+            interfaces: all("interfaces_line"),
             cards: all("card"),
-            has_bridge: has("bridge"),
+            bridges: all("bridge"),
+            has_ifupdown: has("ifupdown"),
             has_networkd: has("networkd"),
-            without_ids: all("without_ids"),
+            first_ids: ["first_uid", "first_gid"].map(|key| all(key).pop()),
+            input_chains: all("input_chain"),
+            release: all("release").pop(),
             lacks_disk: has("disk"),
             other_disks: all("other_disk"),
             disk_contents: all("disk_content"),

@@ -111,6 +111,7 @@ pub(super) fn check(machines: &[&Machine<'_>]) -> Result<Vec<Vec<Gap>>> {
         for (at, gaps) in gaps.iter_mut().enumerate() {
             gaps.extend(closed(
                 machines,
+                &machines[at].facts.input_chains,
                 blocked.iter().filter(|it| it.to == at).map(|it| **it),
             ));
         }
@@ -133,7 +134,11 @@ fn busy(port: &str) -> Gap {
     )
 }
 
-fn closed(machines: &[&Machine<'_>], blocked: impl Iterator<Item = Path>) -> Option<Gap> {
+fn closed(
+    machines: &[&Machine<'_>],
+    chains: &[String],
+    blocked: impl Iterator<Item = Path>,
+) -> Option<Gap> {
     let (mut rules, mut described) = (BTreeMap::<_, BTreeSet<_>>::new(), Vec::new());
     for Path {
         from, source, port, ..
@@ -155,8 +160,17 @@ fn closed(machines: &[&Machine<'_>], blocked: impl Iterator<Item = Path>) -> Opt
         let numbers = Vec::from_iter(numbers).join(", ");
         format!("nft insert rule inet filter input {family} saddr {source} {protocol} dport '{{ {numbers} }}' accept")
     });
-    let advice = "# Put the same rules into /etc/nftables.conf. If this machine has no firewall, check the routes and the switch.";
+    // Another table belongs to a program such as ufw or firewalld, which would drop a rule that it has not made.
+    let commands = match chains {
+        [only] if only == "inet filter input" => {
+            let advice = "# Put the same rules into /etc/nftables.conf.".to_owned();
+            Vec::from_iter(rules.chain([advice]))
+        }
+        _ => vec![
+            "# Admit these in its firewall. If it has none, check the routes and the switch."
+                .to_owned(),
+        ],
+    };
     let problem = format!("it does not receive {}", described.join(", "));
-    (!described.is_empty())
-        .then(|| Gap::new(GapKind::Ports, problem, rules.chain([advice.to_owned()])))
+    (!described.is_empty()).then(|| Gap::new(GapKind::Ports, problem, commands))
 }

@@ -7,11 +7,15 @@ use ha_container::id_range;
 use ha_failover::{Code, Finding, Result};
 use lxc_rs::{ConfigFile, LxcPath};
 
+use super::limits::is_supported;
 use crate::base::error::{Context, failed};
 use crate::model::blueprint::{ContainerNetwork, ContainerSource, CreateContainer};
 
 const COMMON: &str = "/usr/share/lxc/config/common.conf";
 const USERNS: &str = "/usr/share/lxc/config/userns.conf";
+const PROCESS_LIMIT: &str = "lxc.cgroup2.pids.max";
+/// Threads count too. systemd-nspawn has the same limit.
+const MOST_PROCESSES: &str = "16384";
 /// Keys that are not taken from the host's defaults or from a template.
 const REPLACED: [&str; 3] = ["lxc.net", "lxc.idmap", "lxc.start.auto"];
 
@@ -54,16 +58,24 @@ pub(super) fn generate(new: &CreateContainer, written: ConfigFile) -> Result<Con
     if new.unprivileged {
         let ids = id_range::first_ids().ok_or_else(|| failed("root has no subordinate IDs"))?;
         include(&mut config, USERNS);
+        // With the writable /sys of that file, systemd-networkd waits for a udev that may never run.
+        config.append("lxc.mount.auto", "sys:mixed");
         id_range::map_to(&mut config, ids);
+    }
+    if is_supported("pids.max") && config.get(PROCESS_LIMIT).is_none() {
+        config.append(PROCESS_LIMIT, MOST_PROCESSES);
     }
     match &new.network {
         Some(network) => add_network(&mut config, network),
         None => config.append("lxc.net.0.type", "empty"),
     }
     for (key, value) in &new.converted {
+        if key == PROCESS_LIMIT {
+            config.remove(key);
+        }
         config.append(key, value);
     }
-    if needs_sigterm(&ConfigFile::parse(new.extra_config.as_bytes())) {
+    if needs_sigterm(new) && config.get("lxc.signal.halt").is_none() {
         config.append("lxc.signal.halt", "SIGTERM");
     }
     Ok(ConfigFile::parse(
@@ -72,11 +84,10 @@ pub(super) fn generate(new: &CreateContainer, written: ConfigFile) -> Result<Con
 }
 
 /// Whether the container runs an application instead of an init system. As process 1, that would ignore LXC's SIGPWR.
-fn needs_sigterm(extra: &ConfigFile) -> bool {
+fn needs_sigterm(new: &CreateContainer) -> bool {
     let is_init =
         |word: &str| word.ends_with("/init") || word == "init" || word.ends_with("systemd");
-    let command = extra.get("lxc.init.cmd").map(|it| it.to_string_lossy());
-    command.is_some_and(|it| !it.split_whitespace().any(is_init))
+    (new.init_command()).is_some_and(|it| !it.split_whitespace().any(is_init))
 }
 
 fn include(config: &mut ConfigFile, file: &str) -> bool {

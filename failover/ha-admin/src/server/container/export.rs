@@ -1,30 +1,29 @@
 //! Fits the settings of an archive to this host.
 
-use std::path::Path;
-
-use bounded_read::Limit;
-use ha_container::Usage;
 use ha_container::export::Export;
+use ha_container::{Archive, Usage};
 use ha_failover::placement::MacAddress;
 use ha_failover::{Cluster, Result};
 
+use super::limits::is_supported;
 use crate::base::error::Context;
-use crate::model::blueprint::{ContainerSource, CreateContainer};
+use crate::model::blueprint::CreateContainer;
 
 /// The settings in the archive of `new`, without those that would keep it from starting here or clash with another container.
-pub(in crate::server) fn read(cluster: &Cluster, new: &CreateContainer) -> Result<Option<Export>> {
-    let archive = match &new.source {
-        ContainerSource::Archive(path) if path.is_file() => path,
-        _ => return Ok(None),
-    };
+pub(in crate::server) fn read(
+    cluster: &Cluster,
+    new: &CreateContainer,
+    archive: Option<&Archive>,
+) -> Result<Option<Export>> {
     let what = format!("cannot create container {} from {}", new.name, new.source);
-    let Some(mut export) = Export::read(archive).context(what)? else {
+    let export = archive.map(Archive::export).transpose().context(what)?;
+    let Some(mut export) = export.flatten() else {
         return Ok(None);
     };
-    for (key, value) in export
-        .settings
-        .extract_if(.., |(key, _)| !is_supported(key))
-    {
+    for (key, value) in export.settings.extract_if(.., |(key, _)| {
+        key.strip_prefix("lxc.cgroup2.")
+            .is_some_and(|it| !is_supported(it))
+    }) {
         export
             .ignored
             .push(format!("{key} = {value}, which this kernel lacks"));
@@ -38,23 +37,6 @@ pub(in crate::server) fn read(cluster: &Cluster, new: &CreateContainer) -> Resul
         export.mac = None;
     }
     Ok(Some(export))
-}
-
-/// liblxc fails the start if the file of a limit is missing.
-fn is_supported(key: &str) -> bool {
-    let Some(file) = key.strip_prefix("lxc.cgroup2.") else {
-        return true;
-    };
-    let controllers =
-        bounded_read::read_to_string("/sys/fs/cgroup/cgroup.controllers", Limit::KERNEL);
-    let controller = file.split('.').next();
-    let feature = match file {
-        "memory.swap.max" => Some("/proc/swaps"),
-        "cpu.max" => Some("/proc/sys/kernel/sched_cfs_bandwidth_slice_us"),
-        _ => None,
-    };
-    controllers.is_ok_and(|all| all.split_whitespace().any(|it| Some(it) == controller))
-        && feature.is_none_or(|path| Path::new(path).exists())
 }
 
 /// Another container of the stores on this node that has this address.

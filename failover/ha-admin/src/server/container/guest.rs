@@ -5,7 +5,7 @@ use std::path::Path;
 
 use bounded_read::Limit;
 use confined_fs::Dir;
-use ha_container::identity;
+use ha_container::{Archive, identity};
 use ha_failover::Result;
 use lxc_rs::ConfigFile;
 
@@ -14,11 +14,12 @@ use crate::model::blueprint::{
     ContainerNetwork, ContainerSource, CreateContainer, InterfaceAddress,
 };
 
+pub(super) const NO_INIT: &str = "the root file system must be at its top level; set `lxc.init.cmd` with --config to run another program";
 const NETWORKD_DIR: &str = "etc/systemd/network";
 const NETWORKD_FILE: &str = "00-eth0.network";
 
-/// Whether the source has systemd. Of a template that is a guess.
-pub(super) fn has_systemd(new: &CreateContainer) -> bool {
+/// Whether the source has systemd. Of a template, and of a large compressed archive, that is a guess.
+pub(super) fn has_systemd(new: &CreateContainer, archive: Option<&Archive>) -> bool {
     const PROGRAM: &str = "lib/systemd/systemd";
     const OTHERS: [&str; 7] = [
         "busybox",
@@ -42,20 +43,9 @@ pub(super) fn has_systemd(new: &CreateContainer) -> bool {
                 .or_else(|_| root.inode(format!("usr/{PROGRAM}")))
                 .is_ok()
         }),
-        ContainerSource::Archive(path) => {
-            let mut tar = std::process::Command::new("tar");
-            tar.args([
-                "--list",
-                "--force-local",
-                "--wildcards",
-                "--occurrence",
-                "--file",
-            ])
-            .arg(path);
-            crate::base::system::run(tar.arg(format!("*{PROGRAM}"))).is_ok()
-        }
+        ContainerSource::Archive(_) => archive.is_some_and(Archive::may_have_systemd),
     };
-    found && !new.extra_config.contains("lxc.init.cmd")
+    found && new.init_command().is_none()
 }
 
 pub(super) fn customize(root: &Dir, new: &CreateContainer, config: &ConfigFile) -> Result<()> {
@@ -68,8 +58,7 @@ pub(super) fn customize(root: &Dir, new: &CreateContainer, config: &ConfigFile) 
         .iter()
         .any(|path| root.inode(path).is_ok());
     if !has_init && config.get("lxc.init.cmd").is_none() {
-        return Err(failed(format!("{} has no /sbin/init", new.source))
-            .remedy("the root file system must be at its top level; set `lxc.init.cmd` with --config to run another program"));
+        return Err(failed(format!("{} has no /sbin/init", new.source)).remedy(NO_INIT));
     }
     adapt(root, new).context(format!("cannot adapt the files of container {}", new.name))
 }
@@ -136,6 +125,11 @@ fn networkd(network: &ContainerNetwork) -> String {
 fn write(root: &Dir, dir: &str, name: &str, text: &str) -> confined_fs::Result<()> {
     match root.dir(dir) {
         Err(error) if error.is_obstructed() || error.kind() == ErrorKind::NotFound => Ok(()),
-        dir => dir?.replace(name, text.as_bytes(), 0o644, None),
+        Err(error) => Err(error),
+        Ok(dir) => {
+            // The files may have the host's IDs already.
+            let owner = root.inode("etc")?.owner();
+            dir.replace(name, text.as_bytes(), 0o644, Some(owner))
+        }
     }
 }

@@ -1,10 +1,12 @@
 //! Checks and sets the limits of a container in the mounted store.
 
+use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
 use bounded_read::Limit;
 use btrfs_ops::{Bytes, Subvolume};
+use ha_container::disk_limits::{self, LEAST_ROOM};
 use ha_container::{Usage, identity};
 use ha_core::human;
 use ha_failover::{Code, Finding, Resource, Result};
@@ -16,6 +18,7 @@ use crate::model::limits::{CPU_PERIOD, CpuLimit, Limits, SizeLimit};
 use crate::server::local::{Local, when_unlocked};
 
 const CONTROLLERS: &str = "/sys/fs/cgroup/cgroup.controllers";
+const SWAP: &str = "memory.swap.max";
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// The files of the container's cgroup with their new values, and whether each is a limit.
@@ -24,6 +27,9 @@ fn cgroup_items(limits: &Limits) -> Vec<(&'static str, String, bool)> {
     let memory = limits
         .memory
         .map(|SizeLimit(bytes)| ("memory.max", number(bytes), bytes.is_some()));
+    // Otherwise the kernel would move whatever exceeds the limit into the host's swap.
+    let swap = (limits.memory.filter(|_| is_supported(SWAP)))
+        .map(|SizeLimit(bytes)| (SWAP, number(bytes.map(|_| 0)), bytes.is_some()));
     let cpus = limits.cpus.map(|CpuLimit(quota)| {
         (
             "cpu.max",
@@ -31,14 +37,19 @@ fn cgroup_items(limits: &Limits) -> Vec<(&'static str, String, bool)> {
             quota.is_some(),
         )
     });
-    memory.into_iter().chain(cpus).collect()
+    [swap, memory, cpus].into_iter().flatten().collect()
 }
 
-fn has_controller(item: &str) -> bool {
+/// Whether this kernel's cgroups have such a file. liblxc fails the start if that of a limit is missing.
+pub(super) fn is_supported(item: &str) -> bool {
     let available = bounded_read::read_to_string(CONTROLLERS, Limit::KERNEL).unwrap_or_default();
-    available
-        .split_whitespace()
-        .any(|it| item.split('.').next() == Some(it))
+    let feature = match item {
+        SWAP => Some("/proc/swaps"),
+        "cpu.max" => Some("/proc/sys/kernel/sched_cfs_bandwidth_slice_us"),
+        _ => None,
+    };
+    (available.split_whitespace()).any(|it| item.split('.').next() == Some(it))
+        && feature.is_none_or(|path| Path::new(path).exists())
 }
 
 /// Why this node could not enforce the limits, or the container not live with them. It need not exist yet.
@@ -55,7 +66,7 @@ pub(crate) fn check(
     }
     for (item, ..) in cgroup_items(limits)
         .iter()
-        .filter(|(item, _, limits)| *limits && !has_controller(item))
+        .filter(|(item, _, limits)| *limits && !is_supported(item))
     {
         findings.push(Finding::error(
             Code::RequirementMissing,
@@ -74,9 +85,9 @@ pub(crate) fn check(
 }
 
 fn against_usage(resource: &Resource, name: &str, limits: &Limits) -> Vec<Finding> {
-    let mut usage = ContainerUsage::of_all(resource)
-        .remove(name)
-        .unwrap_or_default();
+    let has_quotas = limits.disk.is_some() && update_figures(resource);
+    let usage = ContainerUsage::of_each(resource, [&name.to_owned()]).remove(name);
+    let usage = usage.unwrap_or_default();
     let (mut findings, subject) = (Vec::new(), format!("container {name}"));
     let (memory, disk) = (
         limits.memory.and_then(|it| it.0),
@@ -96,9 +107,7 @@ fn against_usage(resource: &Resource, name: &str, limits: &Limits) -> Vec<Findin
                 remedy,
             ));
         }
-        if !std::fs::File::open(&resource.mount)
-            .is_ok_and(|it| btrfs_ops::qgroups(it).is_ok_and(|it| it.is_some()))
-        {
+        if !has_quotas {
             let problem =
                 "this turns Btrfs quotas on, which makes taking and deleting snapshots slower";
             let remedy = format!(
@@ -112,18 +121,17 @@ fn against_usage(resource: &Resource, name: &str, limits: &Limits) -> Vec<Findin
                 remedy,
             ));
         }
-        usage.measure_disk(resource, name);
     }
     for (used, limit, what, remedy) in [
         (
-            usage.memory_bytes,
+            (usage.memory_bytes).map(|bytes| bytes + usage.swap_bytes.unwrap_or(0)),
             memory,
             "memory, so the kernel would kill its processes",
             "stop it first",
         ),
         (
             usage.disk_bytes,
-            disk,
+            disk.map(|bytes| bytes.saturating_sub(LEAST_ROOM)),
             "disk space, so it could not even delete a file",
             "delete files first",
         ),
@@ -141,6 +149,46 @@ fn against_usage(resource: &Resource, name: &str, limits: &Limits) -> Vec<Findin
     findings
 }
 
+/// Returns whether the store has quotas. Their figures are those of the last commit.
+pub(super) fn update_figures(resource: &Resource) -> bool {
+    File::open(&resource.mount).is_ok_and(|store| {
+        matches!(btrfs_ops::qgroups(&store), Ok(Some(_))) && btrfs_ops::sync(&store).is_ok()
+    })
+}
+
+pub(crate) fn count(local: &Local, resource: &str) -> Result<()> {
+    let what = "cannot count the disk usage";
+    let lxcpath = File::open(&local.cluster()?.placement().resource(resource)?.lxcpath);
+    disk_limits::count(lxcpath.context(what)?)
+        .map(drop)
+        .context(what)
+}
+
+/// Has the kernel count what the container uses. A refusal leaves the quotas off if they were.
+fn require_room(home: &Path, limit: u64, what: &str) -> Result<()> {
+    let root = root(home)?;
+    let (id, was_off) = (
+        root.id().context(what)?.into(),
+        btrfs_ops::qgroups(&root).context(what)?.is_none(),
+    );
+    let groups = disk_limits::count(&root).context(what)?;
+    let used = groups
+        .iter()
+        .find(|it| it.id == id)
+        .map_or(0, |it| it.referenced.0);
+    if used + LEAST_ROOM <= limit {
+        return Ok(());
+    }
+    if was_off {
+        btrfs_ops::disable_quotas(&root).context(what)?;
+    }
+    let used = human::bytes(used);
+    Err(failed(format!(
+        "{what}: it uses {used} of disk space, so it could not even delete a file"
+    ))
+    .remedy("repeat the command with a higher limit"))
+}
+
 fn root(home: &Path) -> Result<Subvolume> {
     let usage = Usage::read(home).context("cannot read its configuration")?;
     let root = usage.rootfs().filter(|it| it.is_subvolume());
@@ -150,12 +198,16 @@ fn root(home: &Path) -> Result<Subvolume> {
 
 pub(crate) fn set(local: &Local, resource: &str, name: &str, limits: &Limits) -> Result<()> {
     let node = local.cluster()?.node(resource)?;
+    let what = &format!("cannot set the limits of container {name}");
+    // Counting may take long, and the lock would hold up the agent's recovery.
+    if let Some(SizeLimit(Some(limit))) = limits.disk {
+        require_room(&node.resource().lxcpath.join(name), limit, what)?;
+    }
     // A start or a rollback meanwhile would miss the change.
     let _lock = when_unlocked(|| {
         node.records()
             .lock(&format!("set-container {resource} {name}"))
     })?;
-    let what = &format!("cannot set the limits of container {name}");
     let lxcpath = LxcPath::spelled(&node.resource().lxcpath).context(what)?;
     let container = Container::open(&lxcpath, name).context(what)?;
     // A used-up quota is lifted first, and the kernel accepts each value before the next start depends on it.
@@ -165,7 +217,7 @@ pub(crate) fn set(local: &Local, resource: &str, name: &str, limits: &Limits) ->
     let mut config = ConfigFile::read(container.config_file()).context(what)?;
     for (item, value, is_limit) in cgroup_items(limits) {
         let key = format!("lxc.cgroup2.{item}");
-        if has_controller(item) && container.is_up().context(what)? {
+        if is_supported(item) && container.is_up().context(what)? {
             container
                 .set_cgroup_item(item, &value, DEADLINE)
                 .and_then(lxc_rs::Outcome::done)
@@ -187,17 +239,11 @@ fn set_quota(home: &Path, bytes: Option<u64>, what: &str) -> Result<()> {
         root => root?,
     };
     let id = root.id().context(what)?.into();
-    let groups = btrfs_ops::qgroups(&root).context(what)?;
-    match (&groups, bytes) {
-        (None, None) => return Ok(()),
-        (None, Some(_)) => btrfs_ops::enable_quotas(&root, false).context(what)?,
-        _ => {}
-    }
-    let exclusive = groups
-        .iter()
-        .flatten()
-        .find(|it| it.id == id)
-        .and_then(|it| it.max_exclusive);
+    let Some(groups) = btrfs_ops::qgroups(&root).context(what)? else {
+        return Ok(());
+    };
+    let own = groups.iter().find(|it| it.id == id);
+    let exclusive = own.and_then(|it| it.max_exclusive);
     btrfs_ops::limit_qgroup(&root, id, bytes.map(Bytes), exclusive).context(what)?;
     btrfs_ops::sync(&root).context(what)
 }

@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use ha_failover::facts::ContainerFacts;
+use ha_failover::facts::{ContainerFacts, ContainerState};
 use ha_failover::{Result, agent};
 use ha_node::node::ContainerUsage;
 
+use super::limits::update_figures;
 use crate::base::error::failed;
 use crate::model::listed_container::ListedContainer;
 use crate::server::local::Local;
@@ -27,9 +28,13 @@ pub(crate) fn list(local: &Local, resource: &str) -> Result<Vec<ListedContainer>
         return Err(failed("its I/O is suspended"));
     }
     let placed = node.resource();
-    let (earlier, began) = (ContainerUsage::of_all(placed), Instant::now());
-    std::thread::sleep(SAMPLE);
-    let (mut usages, elapsed) = (ContainerUsage::of_all(placed), began.elapsed());
+    let unplaced = (facts.lxcpath.iter()).filter(|name| !facts.containers.contains_key(*name));
+    let names = Vec::from_iter(placed.containers.iter().map(|it| &it.name).chain(unplaced));
+    let read_usage = || ContainerUsage::of_each(placed, names.iter().copied());
+    let (earlier, began) = (read_usage(), Instant::now());
+    update_figures(placed);
+    std::thread::sleep(SAMPLE.saturating_sub(began.elapsed()));
+    let (mut usages, elapsed) = (read_usage(), began.elapsed());
     let checked = agent::status(resource)
         .map(|status| status.ready)
         .unwrap_or_default();
@@ -38,14 +43,15 @@ pub(crate) fn list(local: &Local, resource: &str) -> Result<Vec<ListedContainer>
         .unwrap_or_default()
         .as_secs();
     let stored = ha_node::state::backups::containers(placed);
-    let describe = |spec: &ha_failover::placement::ContainerSpec| {
-        let (name, container) = (&spec.name, facts.containers.get(&spec.name));
+    let describe = |name: &String| {
+        let spec = placed.containers.iter().find(|it| it.name == *name);
+        let container = facts.containers.get(name);
         let mut usage = usages.remove(name).unwrap_or_default();
         earlier
             .get(name)
             .inspect(|earlier| usage.follow(earlier, elapsed));
-        usage.measure_disk(placed, name);
-        let is_checked = spec.ready.is_some() && container.is_some_and(ContainerFacts::running);
+        let is_checked = spec.is_some_and(|it| it.ready.is_some())
+            && container.is_some_and(ContainerFacts::running);
         let check = || Some(node.trouble(name, HEALTH_CHECK).ok()?.is_none());
         let backups = stored.iter().filter(|it| it.container == *name);
         let backup = backups.max_by_key(|it| it.newest.as_ref().map(|it| it.taken));
@@ -53,7 +59,12 @@ pub(crate) fn list(local: &Local, resource: &str) -> Result<Vec<ListedContainer>
             name: name.clone(),
             resource: resource.to_owned(),
             node: Some(facts.node.clone()),
-            state: container.and_then(|it| it.state.clone()),
+            state: match container {
+                Some(container) => container.state.clone(),
+                None if facts.unplaced_containers.contains(name) => Some(ContainerState::Running),
+                None => Some(ContainerState::Stopped),
+            },
+            unplaced: spec.is_none(),
             kept_stopped: container.is_some_and(|it| it.kept_stopped),
             healthy: is_checked
                 .then(|| checked.get(name).copied().or_else(check))
@@ -65,5 +76,5 @@ pub(crate) fn list(local: &Local, resource: &str) -> Result<Vec<ListedContainer>
             }),
         }
     };
-    Ok(placed.containers.iter().map(describe).collect())
+    Ok(names.iter().copied().map(describe).collect())
 }

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use ha_failover::Trouble;
 use ha_failover::facts::Disk;
 use tracing::{debug, warn};
 
@@ -266,7 +267,7 @@ impl HealthMonitor {
         cx: &mut Context<'_>,
     ) {
         if let Some(failures) = self.pending_probe_result.take() {
-            self.act_on_probe_result(service, engine, cx, &failures);
+            self.act_on_probe_result(service, engine, cx, failures);
         }
         if service.is_idle()
             && !self.container_probe.job_is_running
@@ -315,7 +316,7 @@ impl HealthMonitor {
         service: &mut Service,
         engine: &mut dyn Engine,
         cx: &mut Context<'_>,
-        failures: &ProbeFailures,
+        mut failures: ProbeFailures,
     ) {
         let container_names = service
             .resource
@@ -325,6 +326,8 @@ impl HealthMonitor {
         service.status.ready = container_names
             .map(|name| (name.clone(), !failures.contains_key(name)))
             .collect();
+        // An administrator may have stopped the service on purpose, and a restart would end that work.
+        failures.retain(|_, trouble| !matches!(trouble, Trouble::NotReadyWithShell(_)));
         if failures.is_empty() {
             (self.container_fault, service.last_operation_hung) = (None, false);
             service.clear_stuck();
@@ -337,7 +340,7 @@ impl HealthMonitor {
             &service.recovery_policy(),
             &service.resource,
             cx.now,
-            failures,
+            &failures,
         );
         if recovery.may_retry_failed_nodes {
             engine.clear_failed_nodes(service, cx);

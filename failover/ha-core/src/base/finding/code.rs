@@ -290,6 +290,10 @@ codes! {
     AgentWarns = "agent-warns",
     /// A container has a writable mount whose data would stay on its node in a switchover.
     MountOutsideStore = "mount-outside-store",
+    /// A container has used 90 % of its disk limit or more.
+    QuotaFull = "quota-full",
+    /// Btrfs has no valid usage figures, so the disk limits may not hold until its rescan ends.
+    QuotaNotCounted = "quota-not-counted",
 }
 
 impl fmt::Display for Code {

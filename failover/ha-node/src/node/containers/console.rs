@@ -34,11 +34,11 @@ impl ConsoleLog {
     /// Adds a line of our own. Returns whether the log can be written, which must never prevent a start.
     pub(super) fn remark(&self, text: &str) -> bool {
         let [older, present] = &self.files;
-        // liblxc does not rotate for a container that prints nothing, but is restarted for ever.
-        if present.metadata().is_ok_and(|it| it.len() > LARGEST) {
+        let line = format!("\n-- {}: {text} --\n", ha_core::clock::wall_clock());
+        // liblxc stops logging if it finds a file that is already too large.
+        if (present.metadata()).is_ok_and(|it| it.len() + line.len() as u64 >= LARGEST) {
             let _ = std::fs::rename(present, older);
         }
-        let line = format!("\n-- {}: {text} --\n", ha_core::clock::wall_clock());
         files::make_dirs(
             present.parent().unwrap_or(Path::new("/")),
             files::PRIVATE_DIR,

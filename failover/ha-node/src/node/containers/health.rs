@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use lxc_rs::{AttachCommand, Container, LxcPath, Outcome, State};
 
-use super::refused;
+use super::{OpenShell, refused};
 use crate::node::Node;
 use crate::node::probe::http;
 use crate::node::step::Performed;
@@ -22,13 +22,15 @@ pub enum Trouble {
     Ended,
     /// The container is running but fails its health check, with details.
     NotReady(String),
+    /// The same while `failover shell` is open in it. It must not be restarted.
+    NotReadyWithShell(String),
 }
 
 impl std::fmt::Display for Trouble {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Trouble::Ended => "it has exited",
-            Trouble::NotReady(how) => how,
+            Trouble::NotReady(how) | Trouble::NotReadyWithShell(how) => how,
         })
     }
 }
@@ -52,7 +54,12 @@ impl Node {
                 .map(|()| Some(Trouble::Ended))
                 .map_err(unseen),
             State::Running => match self.await_ready(name, deadline) {
-                Err(f) if f.kind == FailureKind::Timeout => Ok(Some(Trouble::NotReady(f.message))),
+                Err(f) if f.kind == FailureKind::Timeout => {
+                    Ok(Some(match OpenShell::exists(&self.resource, name) {
+                        true => Trouble::NotReadyWithShell(f.message),
+                        false => Trouble::NotReady(f.message),
+                    }))
+                }
                 Err(f) => Err(unseen(f)),
                 Ok(_) => Ok(None),
             },

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use bounded_read::Limit;
 use nix::fcntl::{Flock, FlockArg};
 use node_ops::files;
 
@@ -17,8 +18,10 @@ use ha_core::model::records::ledger::STORE_DIR;
 use ha_core::placement::is_plain_name;
 use ha_core::stored;
 
-/// The content of a local marker that counts only while it is locked. Other markers are empty.
+/// The content of a local marker that counts only while it is locked. Other local markers are empty.
 const HELD: &[u8] = b"held\n";
+/// The content of a marker in the store if a move is to start the container. An operator's is empty.
+const MOVING: &[u8] = b"move\n";
 
 /// Keeps a container stopped until it is started, this is dropped, or its process dies.
 #[derive(Debug)]
@@ -36,6 +39,11 @@ impl Node {
                 || Flock::lock(marker, FlockArg::LockSharedNonblock).is_err()
         };
         self.stop_markers().join(container).exists() || File::open(local).is_ok_and(counts)
+    }
+
+    pub(super) fn is_stopped_for_move(&self, container: &str) -> bool {
+        let marker = self.stop_markers().join(container);
+        bounded_read::read(marker, Limit::STATE).is_ok_and(|content| content == MOVING)
     }
 
     fn stop_markers(&self) -> PathBuf {
@@ -62,11 +70,25 @@ impl Operation<'_> {
     ///
     /// If the name is invalid, or the store is not mounted or not writable.
     pub fn keep_stopped(&self, container: &str) -> Result<Done, Failure> {
+        self.mark_stopped(container, b"")
+    }
+
+    /// Like [`keep_stopped`](Self::keep_stopped), for a move that is to start the container again. If it does not, the
+    /// status is degraded until an operator starts or stops the container.
+    ///
+    /// # Errors
+    ///
+    /// The same.
+    pub fn keep_stopped_for_move(&self, container: &str) -> Result<Done, Failure> {
+        self.mark_stopped(container, MOVING)
+    }
+
+    fn mark_stopped(&self, container: &str, reason: &[u8]) -> Result<Done, Failure> {
         require_plain(container)?;
         self.node.ensure_mounted()?;
-        let mark = |dir: PathBuf| {
+        let mark = |dir: PathBuf, content| {
             files::make_dirs(&dir, files::PRIVATE_DIR)
-                .and_then(|()| files::replace(&dir.join(container), b""))
+                .and_then(|()| files::replace(&dir.join(container), content))
         };
         let is_full = |marked: &node_ops::Result<()>| {
             marked
@@ -75,7 +97,7 @@ impl Operation<'_> {
         };
         let marked = self.change("store", || {
             loop {
-                let marked = mark(self.node.stop_markers());
+                let marked = mark(self.node.stop_markers(), reason);
                 if !is_full(&marked)
                     || !store_reserve::release_one_piece(&self.resource.mount.join(STORE_DIR))
                 {
@@ -85,7 +107,7 @@ impl Operation<'_> {
         })?;
         if is_full(&marked) {
             self.records
-                .tidy(|| mark(self.records.local_stop_markers()))?
+                .tidy(|| mark(self.records.local_stop_markers(), b""))?
                 .map_err(|e| host(&e))?;
             return Ok(
                 Done::now().note("the store is full, so this lasts only until it is mounted again")

@@ -1,16 +1,16 @@
 //! What each container of a mounted store uses.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use btrfs_ops::{Content, Qgroup, Scope, Subvolume};
 use ha_container::Usage;
 use lxc_rs::{Container, LxcPath};
 use nix::sys::socket::SockaddrStorage;
 use serde::{Deserialize, Serialize};
 
+use super::quotas::StoreQuotas;
 use ha_core::human;
 use ha_core::placement::Resource;
 
@@ -26,46 +26,52 @@ pub struct ContainerUsage {
     pub memory_bytes: Option<u64>,
     /// The limit of its memory.
     pub memory_limit_bytes: Option<u64>,
+    /// Its memory that is swapped out.
+    pub swap_bytes: Option<u64>,
     /// Its CPU time since it started.
     pub cpu_seconds: Option<f64>,
     /// The CPUs that it has kept busy since the previous reading.
     pub cpus: Option<f64>,
     /// The CPUs that it may keep busy.
     pub cpu_limit: Option<f64>,
-    /// The data of its root file system.
+    /// The space that its root file system takes, as the quotas of Btrfs count it.
     pub disk_bytes: Option<u64>,
     /// The quota of its root file system.
     pub disk_limit_bytes: Option<u64>,
 }
 
 impl ContainerUsage {
-    /// Reads those of all placed containers. Only a store with quotas knows their data; see [`Self::measure_disk`].
-    /// It can block while the store's I/O is suspended.
+    /// Reads those of all placed containers. It can block while the store's I/O is suspended.
     #[must_use]
     pub fn of_all(resource: &Resource) -> BTreeMap<String, Self> {
+        Self::of_each(resource, resource.containers.iter().map(|it| &it.name))
+    }
+
+    /// The same for these containers of the store, which need not be placed.
+    pub fn of_each<'a>(
+        resource: &Resource,
+        names: impl IntoIterator<Item = &'a String>,
+    ) -> BTreeMap<String, Self> {
         let Ok(lxcpath) = LxcPath::spelled(&resource.lxcpath) else {
             return BTreeMap::new();
         };
-        let groups = std::fs::File::open(&resource.mount).ok();
-        let groups = groups
-            .and_then(|store| btrfs_ops::qgroups(store).ok()?)
-            .unwrap_or_default();
+        let quotas = StoreQuotas::read(resource);
         let read = |name: &String| {
             let mut usage = Self::default();
             if let Ok(container) = Container::open(&lxcpath, name.as_str()) {
                 usage.read_processes(&container);
             }
-            if let Some(group) = quota_group(resource, name, &groups) {
-                usage.disk_bytes = Some(group.referenced.0);
-                usage.disk_limit_bytes = group.max_referenced.map(|limit| limit.0);
+            if let Some(quotas) = &quotas
+                && let Ok(files) = Usage::read(&resource.lxcpath.join(name))
+            {
+                (usage.disk_bytes, usage.disk_limit_bytes) = match quotas.limit_of(&files) {
+                    Some(quota) => (quota.used, Some(quota.limit)),
+                    None => (quotas.size_of(&files), None),
+                };
             }
             (name.clone(), usage)
         };
-        resource
-            .containers
-            .iter()
-            .map(|it| read(&it.name))
-            .collect()
+        names.into_iter().map(read).collect()
     }
 
     fn read_processes(&mut self, container: &Container) {
@@ -77,6 +83,7 @@ impl ContainerUsage {
             let cache = reclaimable(&item("memory.stat").unwrap_or_default());
             self.memory_bytes = Some(memory.used_bytes.saturating_sub(cache));
             self.memory_limit_bytes = memory.limit_bytes;
+            self.swap_bytes = item("memory.swap.current").and_then(|it| it.trim().parse().ok());
         }
         self.cpu_seconds = stats.cpu.map(|cpu| cpu.total.as_secs_f64());
         self.cpu_limit = item("cpu.max").and_then(|text| {
@@ -102,29 +109,6 @@ impl ContainerUsage {
             .map(|used| used / elapsed.as_secs_f64());
     }
 
-    /// Adds up the data of a container in a store without quotas. That reads the metadata of all its files, and keeps
-    /// the store mounted meanwhile.
-    pub fn measure_disk(&mut self, resource: &Resource, container: &str) {
-        self.disk_bytes = self.disk_bytes.or_else(|| {
-            let root = root_of(resource, container)?;
-            let nested = btrfs_ops::list(&root, Scope::Below).ok()?.subvolumes;
-            let nested = nested
-                .iter()
-                .filter_map(|it| Subvolume::open_by_id(&root, it.info.id).ok());
-            // An extent that several files share counts once.
-            let mut extents = HashMap::new();
-            let mut add = |content| {
-                if let Content::Extent { address, bytes, .. } = content {
-                    let known: &mut u64 = extents.entry(address).or_default();
-                    *known = bytes.max(*known);
-                }
-            };
-            root.scan(&mut add).ok()?;
-            nested.for_each(|subvolume| _ = subvolume.scan(&mut add));
-            Some(extents.values().sum())
-        });
-    }
-
     /// The memory, CPUs and disk as text, such as `1.2 GiB / 2 GiB`.
     #[must_use]
     pub fn cells(&self) -> [String; 3] {
@@ -138,30 +122,23 @@ impl ContainerUsage {
         let bytes = |used: Option<u64>, limit: Option<u64>| {
             cell(used.map(human::bytes), limit.map(human::bytes))
         };
+        let mut memory = bytes(self.memory_bytes, self.memory_limit_bytes);
+        if let Some(swapped @ 1..) = self.swap_bytes {
+            _ = write!(memory, ", {} swapped", human::bytes(swapped));
+        }
+        let unknown = self.disk_limit_bytes.map(|_| "unknown".to_owned());
         [
-            bytes(self.memory_bytes, self.memory_limit_bytes),
+            memory,
             cell(
                 self.cpus.map(|it| format!("{it:.2}")),
                 self.cpu_limit.map(|it| it.to_string()),
             ),
-            bytes(self.disk_bytes, self.disk_limit_bytes),
+            cell(
+                self.disk_bytes.map(human::bytes).or(unknown),
+                self.disk_limit_bytes.map(human::bytes),
+            ),
         ]
     }
-}
-
-fn root_of(resource: &Resource, container: &str) -> Option<Subvolume> {
-    let usage = Usage::read(&resource.lxcpath.join(container)).ok()?;
-    Subvolume::open(&usage.rootfs().filter(|it| it.is_subvolume())?.path).ok()
-}
-
-fn quota_group<'g>(
-    resource: &Resource,
-    container: &str,
-    groups: &'g [Qgroup],
-) -> Option<&'g Qgroup> {
-    groups.first()?;
-    let id = root_of(resource, container)?.id().ok()?;
-    groups.iter().find(|group| group.id == id.into())
 }
 
 /// The caches in `memory.stat` that the kernel frees under a limit: pages of files, directory entries and inodes.

@@ -24,8 +24,15 @@ pub(crate) fn perform(what: &Move, step: MoveStep, input: impl BufRead) -> Resul
         MoveStep::InspectSource => encode(inspect_source(what, &departure()?, &new_home)?),
         MoveStep::InspectDestination(needed) => {
             let arrival = arrival()?;
+            let received = arrival.received()?;
+            // What an interrupted move has sent takes its space already.
+            let bytes = what.bytes.filter(|_| received.is_empty());
+            let space = bytes.map(|bytes| arrival.require_space(bytes));
             encode(MoveState {
-                received: arrival.received()?,
+                lacks_space: space
+                    .and_then(Result::err)
+                    .map(|error| format!("{error:#}")),
+                received,
                 obstacles: arrival.obstacles(),
                 host_paths: needed.into_iter().filter(|path| !path.exists()).collect(),
                 has_copy: arrival.has_copy(),
@@ -87,6 +94,7 @@ fn inspect_source(what: &Move, departure: &Departure, new_home: &Path) -> Result
     if state.progress.stage == Stage::AtSource {
         state.obstacles = departure.obstacles(new_home)?;
         state.host_paths = departure.host_paths()?;
+        state.bytes = departure.least_size().ok();
     }
     if let Some(settings) = Settings::of_store(&what.from.resource)?
         && settings.words("CONTAINERS")?.contains(&what.container)

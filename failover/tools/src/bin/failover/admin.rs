@@ -161,7 +161,9 @@ pub(crate) fn checklist(
 pub(crate) fn check_machines(cli: &Cli, options: &Machines, output: &Output) -> Result<u8> {
     let mut check = CheckMachines::new(options.nodes.clone());
     check.disks = by_node(&options.disk, &options.nodes)?;
-    check.bridge.clone_from(&options.bridge);
+    if let Some(bridge) = &options.bridge {
+        (check.bridge, check.accepts_any_bridge) = (bridge.clone(), false);
+    }
     (check.witness, check.backup_host) = (options.witness.clone(), options.backup_host.clone());
     let report = check.run(&context(cli, &options.login)?)?;
     output.json(&Document::Machines(&report));

@@ -248,7 +248,7 @@ pub(crate) enum Command {
     },
     /// Open a shell or run a command in a container, on whichever node is active.
     Shell {
-        /// The container, as NAME or RESOURCE/NAME.
+        /// The container, as NAME, RESOURCE/NAME or RESOURCE NAME.
         container: String,
         /// The command [default: a login shell].
         #[arg(last = true)]
@@ -267,7 +267,7 @@ pub(crate) enum Command {
     },
     /// Show a container's console and its starts, from whichever node is active.
     Logs {
-        /// The container, as NAME or RESOURCE/NAME.
+        /// The container, as NAME, RESOURCE/NAME or RESOURCE NAME.
         container: String,
         /// How many of the last lines to show.
         #[arg(long, short = 'n', value_name = "NUMBER", default_value_t = 100)]

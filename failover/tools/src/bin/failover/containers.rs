@@ -21,7 +21,7 @@ pub(crate) fn create(cli: &Cli, options: &Create, dry_run: bool, output: &Output
     (network.bridge, network.mac) = (options.bridge.clone(), options.mac);
     (network.addresses, network.gateways) = (options.address.clone(), options.gateway.clone());
     create.network = (!options.no_network).then_some(network);
-    create.unprivileged = options.unprivileged;
+    create.unprivileged = !options.privileged;
     create.start = !options.no_start;
     create.deadline = options.deadline;
     create.limits = options.limits.limits();

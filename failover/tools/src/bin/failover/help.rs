@@ -204,7 +204,7 @@ fn section((_, title, example, commands): &Group) -> String {
 /// The command line, with all commands and options in its help.
 pub(crate) fn command() -> Command {
     let text = String::from_iter(GROUPS.iter().map(section));
-    examples::added_to(Cli::command()).help_template(format!(
+    examples::added_to(crate::container_names::described(Cli::command())).help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{text}\
          `failover help switch` describes a command in detail. Services log to the systemd journal.\n\n\
          Options:\n{{options}}{{after-help}}"

@@ -11,6 +11,7 @@ mod boot;
 mod brief;
 mod checks;
 mod cli;
+mod container_names;
 mod containers;
 mod context;
 mod control;
@@ -70,7 +71,15 @@ fn main() -> ExitCode {
     if let Some(text) = help::topic(&Vec::from_iter(std::env::args_os().skip(1))) {
         return tools::answer("failover", text.trim_end(), exit::DONE).into();
     }
-    let matches = help::with_first_screen().try_get_matches();
+    let command = help::with_first_screen();
+    let arguments = match container_names::spell_out(&command, std::env::args_os().collect()) {
+        Ok(arguments) => arguments,
+        Err(error) => {
+            let is_json = std::env::args_os().any(|word| word == "--json");
+            return Output::new(is_json).error(&error).into();
+        }
+    };
+    let matches = command.try_get_matches_from(arguments);
     let cli = match matches.and_then(|m| Cli::from_arg_matches(&m)) {
         Ok(cli) => cli,
         Err(e) if e.kind() == clap::error::ErrorKind::DisplayVersion => {

@@ -51,7 +51,7 @@ pub(crate) enum AdminCommand {
         container: String,
         #[command(flatten)]
         limits: LimitOptions,
-        /// When it is healthy: tcp:PORT, tcp:ADDRESS:PORT, a URL with http, or exec:COMMAND.
+        /// When it is healthy: tcp:PORT, tcp:ADDRESS:PORT, a URL with http, or exec:COMMAND. `none` removes the check.
         #[arg(long, value_name = "CHECK")]
         ready: Option<ReadyCheck>,
         #[command(flatten)]
@@ -203,7 +203,7 @@ pub(crate) struct CreateStore {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LimitOptions {
-    /// The memory limit, such as 512M or 2G, or `none`.
+    /// The limit of its memory, including swap, such as 512M or 2G, or `none`.
     #[arg(long, value_name = "SIZE")]
     memory: Option<SizeLimit>,
     /// The CPU time that it may use, such as 2 or 0.5 CPUs, or `none`.
@@ -230,9 +230,9 @@ pub(crate) struct Machines {
     /// The disk for the store, for all nodes or for one.
     #[arg(long, value_name = "[NODE=]DEVICE")]
     pub(crate) disk: Vec<String>,
-    /// The bridge for the containers.
-    #[arg(long, value_name = "NAME", default_value = "br0")]
-    pub(crate) bridge: String,
+    /// The bridge for the containers [default: one that a node has, or else br0].
+    #[arg(long, value_name = "NAME")]
+    pub(crate) bridge: Option<String>,
     /// The third machine, as for `enable automatic`.
     #[arg(long, value_name = "NAME=ADDRESS", value_parser = pair::<IpAddr>)]
     pub(crate) witness: Option<(String, IpAddr)>,

@@ -45,10 +45,13 @@ pub(crate) struct Create {
     /// Give it only a loopback interface.
     #[arg(long, conflicts_with_all = ["bridge", "address", "gateway", "mac"])]
     pub(crate) no_network: bool,
-    /// Map its users to root's subordinate IDs.
+    /// Map its users to root's subordinate IDs, which is the default.
     #[arg(long)]
     pub(crate) unprivileged: bool,
-    /// When it is ready: tcp:PORT, tcp:ADDRESS:PORT, a URL with http, or exec:COMMAND [default: once systemd has started its units].
+    /// Dangerous: make its root the host's root, who can take over the node.
+    #[arg(long, conflicts_with = "unprivileged")]
+    pub(crate) privileged: bool,
+    /// When it is ready: tcp:PORT, tcp:ADDRESS:PORT, a URL with http, exec:COMMAND, or `none` [default: once systemd has started its units].
     #[arg(long, value_name = "CHECK")]
     pub(crate) ready: Option<ReadyCheck>,
     #[command(flatten)]
@@ -75,6 +78,7 @@ impl Create {
             || self.no_network;
         let generated = network
             || self.unprivileged
+            || self.privileged
             || self.no_start
             || self.ready.is_some()
             || !self.limits.limits().is_empty();

@@ -1,0 +1,66 @@
+//! Finds what would not work in a new container, before it is built.
+
+use std::os::unix::fs::MetadataExt;
+
+use ha_container::{Archive, MountEntry, Usage};
+use ha_core::error::chain;
+use ha_failover::{Code, Finding};
+use node_ops::shown;
+
+use super::guest::NO_INIT;
+use crate::model::blueprint::CreateContainer;
+
+pub(super) fn in_archive(archive: &Archive, new: &CreateContainer, usage: &Usage) -> Vec<Finding> {
+    let refusal = |problem: String, remedy| {
+        Finding::error(
+            Code::ContainerConfig,
+            new.source.to_string(),
+            problem,
+            remedy,
+        )
+    };
+    let owners = archive.check_owners(&usage.id_map()).err().map(|error| {
+        let remedy = "give root more subordinate IDs on all nodes, and map them with `lxc.idmap` in --config";
+        refusal(chain(&error), remedy)
+    });
+    let lacks_init = !archive.may_have_init() && usage.value("lxc.init.cmd").is_none();
+    let init = lacks_init.then(|| refusal("it has no /sbin/init".into(), NO_INIT));
+    owners.into_iter().chain(init).collect()
+}
+
+/// The host's root is a stranger to an unprivileged container.
+pub(super) fn unwritable_mounts(name: &str, usage: &Usage) -> Vec<Finding> {
+    let map = usage.id_map();
+    let Some((user, group)) = map.user(0).zip(map.group(0)) else {
+        return Vec::new();
+    };
+    let is_unwritable = |mount: &&MountEntry| {
+        let is_mapped =
+            (mount.options.iter()).any(|it| it.as_encoded_bytes().starts_with(b"idmap="));
+        mount.is_bind()
+            && mount.is_writable()
+            && !is_mapped
+            && !mount.source.starts_with("/sys")
+            && mount
+                .source
+                .metadata()
+                .is_ok_and(|it| it.uid() == 0 && it.gid() == 0 && it.mode() & 0o002 == 0)
+    };
+    let warning = |mount: &MountEntry| {
+        let source = shown(&mount.source);
+        Finding::warning(
+            Code::ContainerConfig,
+            name,
+            format!(
+                "it is unprivileged, and cannot write to {source}, which belongs to the host's root"
+            ),
+            format!("run `chown {user}:{group} {source}`, or make the mount read-only"),
+        )
+    };
+    usage
+        .mounts()
+        .iter()
+        .filter(is_unwritable)
+        .map(warning)
+        .collect()
+}
