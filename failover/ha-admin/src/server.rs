@@ -228,7 +228,7 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
             container::limits::set(local, &it.resource, &it.name, &it.limits)
         }),
         Call::CountUsage(call) => answer(call, |it| container::limits::count(local, &it.resource)),
-        Call::StopForMove(call) => answer(call, |it| migration::mark_stop(local, it)),
+        Call::StopForMove(call) => answer(call, |it| migration::stop(local, it)),
         Call::Tick(call) => answer(call, |call::Tick(ticks)| examination::tick(local, ticks)),
         Call::StoreContents(call) => answer(call, |it| store::contents(local, &it.resource)),
         Call::OutgoingMoves(call) => answer(call, |it| store::outgoing_moves(local, &it.resource)),

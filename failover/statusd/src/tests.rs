@@ -187,6 +187,13 @@ fn each_cluster_state_fires_exactly_the_expected_prometheus_alerts() {
     ));
     let with = |sample: &str| format!("ha_failover_up 1\nha_failover_{sample}\n");
     let backup = |at: i64| with(&format!("backup_last_success_timestamp_seconds {at}"));
+    let disk = |used: u32| {
+        with(&format!(
+            "container_disk_bytes {used}\nha_failover_container_disk_limit_bytes 100"
+        ))
+    };
+    cases.push(("a disk limit with room", disk(89), &[]));
+    cases.push(("a nearly full disk limit", disk(90), &["ContainerDiskFull"]));
     cases.push(("a backup of 25 hours", backup(-23 * 3600), &[]));
     cases.push(("a backup of 27 hours", backup(-25 * 3600), &["BackupOld"]));
     let removed = backup(-25 * 3600) + "ha_failover_backup_container_removed 1\n";

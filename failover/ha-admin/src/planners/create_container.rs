@@ -49,7 +49,7 @@ impl CreateContainer {
             return Ok(plan);
         };
         let (host, mut new) = (hosts.get(&active.name)?, self.clone());
-        new.unprivileged &= !self.has_own_id_map();
+        new.unprivileged = self.unprivileged && !self.has_own_id_map()?;
         let mut findings = Vec::new();
         if let Some(export) = host.call(call::ReadExport(new.clone().into()))? {
             findings = new.take_over(export, &survey)?;
@@ -60,13 +60,18 @@ impl CreateContainer {
         new.plan_from(&survey, &inspection)?.bound(hosts)
     }
 
-    /// Whether the user's settings decide its IDs, and would clash with a map of ours. One that clears ours first, or only
-    /// adds higher IDs, does not.
-    fn has_own_id_map(&self) -> bool {
+    /// Whether the user's settings decide its IDs. Those that only add higher IDs to our map do not.
+    fn has_own_id_map(&self) -> Result<bool> {
         let extra = lxc_rs::ConfigFile::parse(self.extra_config.as_bytes());
         let map = Usage::of(Path::new("/"), &extra).id_map();
         let clears = (extra.items()).any(|it| it.key == "lxc.idmap" && it.value.is_empty());
-        clears != (0..=u16::MAX).any(|id| map.user(id.into()).is_some())
+        if clears && map.is_empty() {
+            return Err(
+                usage("--config clears `lxc.idmap`, which makes the container privileged")
+                    .remedy("remove that line, or add --privileged"),
+            );
+        }
+        Ok(clears || (0..=u16::MAX).any(|id| map.user(id.into()).is_some()))
     }
 
     /// Takes the archive's settings where the options are silent. Returns findings on those that are left out.

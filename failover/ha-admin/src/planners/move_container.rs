@@ -62,7 +62,7 @@ impl MoveContainer {
         }
         if self.resource == self.to {
             return Err(usage(format!("{} is both source and destination", self.to))
-                .remedy("name another store; `failover switch` moves a store to another node"));
+                .remedy("name another store, or resume an interrupted move as `failover status` says; `failover switch` moves a store to another node"));
         }
         let survey = Survey::take(hosts)?;
         let placement = survey.local().config.files.placement()?;
@@ -370,14 +370,23 @@ impl Planner<'_> {
         call::Move(self.what.clone().into(), step)
     }
 
-    /// Makes the container's stop marker say that the move is to start it.
-    fn mark_stop(&self, plan: &mut Plan<'_>, (node, store): (&str, &Store), only_if_stopped: bool) {
-        let mark = call::StopForMove {
+    fn stop_call(&self, store: &Store, only_if_stopped: bool) -> call::StopForMove {
+        call::StopForMove {
             resource: store.resource.clone(),
             name: self.what.container.clone(),
             only_if_stopped,
-        };
-        plan.call(node, "mark-stop", "record that it is to start", mark);
+        }
+    }
+
+    /// Makes the stop marker of the copy say that the move is to start it.
+    fn mark_stop(&self, plan: &mut Plan<'_>) {
+        let mark = self.stop_call(&self.what.to, true);
+        plan.call(
+            self.nodes.1,
+            "mark-stop",
+            "record that it is to start",
+            mark,
+        );
     }
 
     fn transfer(&self, plan: &mut Plan<'_>, step: &str, text: String, scope: Scope) {
@@ -435,10 +444,10 @@ impl Planner<'_> {
             let text = "copy what has changed meanwhile".to_owned();
             self.transfer(plan, "copy-changes", text, Scope::Advance);
             self.restart_on_failure(plan);
-            if should_run {
-                self.mark_stop(plan, (sender, &self.what.from), false);
-            }
-            let stop = Action::operate(from, Request::stop_container(name));
+            let stop = match should_run {
+                true => Action::call(self.stop_call(&self.what.from, false)),
+                false => Action::operate(from, Request::stop_container(name)),
+            };
             plan.act(
                 sender,
                 "stop-container",
@@ -472,7 +481,7 @@ impl Planner<'_> {
         let text = format!("put the copy in its place in {to}");
         plan.call(receiver, "place-copy", text, self.call(MoveStep::Place));
         if should_run {
-            self.mark_stop(plan, (receiver, &self.what.to), true);
+            self.mark_stop(plan);
         }
         let mut change = Change::of(self.survey);
         change.require_applied(plan, None, &|resource| {
@@ -497,7 +506,7 @@ impl Planner<'_> {
                 Action::Try(Deferred::new(start), left),
             );
             // The rollback of a failed start writes an operator's marker, which would raise no alert.
-            self.mark_stop(plan, (receiver, &self.what.to), true);
+            self.mark_stop(plan);
             let started = self.call(MoveStep::MarkStarted);
             plan.call(sender, "mark-started", "record the start", started);
         }

@@ -225,7 +225,7 @@ impl ReplaceNode {
                 Code::MachineUnusable,
                 node,
                 "the old machine has the password of the fence devices",
-                "unless its disks are wiped, change it there, and run `failover enable fencing` again",
+                "unless its disks are wiped, change it there, and repeat `failover enable fencing ...`",
             ));
         }
         for (resource, active) in sources

@@ -229,7 +229,7 @@ calls! {
     SetLimits { resource: String, name: String, limits: Limits } -> ();
     /// Turns a store's quotas on, and waits until they have counted.
     CountUsage { resource: String } -> ();
-    /// Records that a move stops a container, or `only_if_stopped` has stopped it, and is to start it again.
+    /// Stops a container, and records that a move is to start it. With `only_if_stopped`, it only changes the reason of a stop.
     StopForMove { resource: String, name: String, only_if_stopped: bool } -> ();
     /// Records that somebody has checked these items of the checklist.
     #[derive(Clone)]
@@ -263,6 +263,7 @@ impl Call {
             Call::Command(Command { timeout, .. }) => timeout.saturating_add(minutes(2)),
             // These have deadlines of their own, for each step, resource or program.
             Call::Operate(_)
+            | Call::StopForMove(_)
             | Call::Reload(_)
             | Call::ReloadAgent(_)
             | Call::Preflight(_)

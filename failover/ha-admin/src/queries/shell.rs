@@ -1,11 +1,14 @@
 //! Runs commands on the active node, and in its containers.
 
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal, PipeWriter};
+use std::os::fd::AsFd;
 use std::process::{Command, ExitStatus};
 
 use ha_failover::{Cluster, Resource, Result};
 use ha_node::node::containers::OpenShell;
 use lxc_rs::{AttachCommand, Container, LxcPath};
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::base::error::{Context, failed, usage};
 use crate::base::ssh::quoted;
@@ -95,7 +98,8 @@ impl<'a> Shell<'a> {
         if !container.is_up().context(what)? {
             return Err(failed(format!("{what}: it is not running")).remedy(remedy));
         }
-        let _shell = OpenShell::record(self.resource, self.container).context(what)?;
+        let shell = OpenShell::record(self.resource, self.container).context(what)?;
+        let _running = hold_while_attended(shell).context(what)?;
         let command = match argv.split_first() {
             Some((program, arguments)) => AttachCommand::new(program).args(arguments),
             None => AttachCommand::shell(LOGIN_SHELL),
@@ -109,6 +113,20 @@ impl<'a> Shell<'a> {
             )
             .context(what)
     }
+}
+
+/// Drops `shell` with the result, or when nobody reads this process's output any more. sshd lets a command without a
+/// terminal run on after its client has gone.
+fn hold_while_attended(shell: OpenShell) -> io::Result<PipeWriter> {
+    let (ended, running) = io::pipe()?;
+    std::thread::Builder::new().spawn(move || {
+        for stream in [io::stderr().as_fd(), io::stdout().as_fd()] {
+            let mut hangups = [stream, ended.as_fd()].map(|it| PollFd::new(it, PollFlags::empty()));
+            while poll(&mut hangups, PollTimeout::NONE) == Err(Errno::EINTR) {}
+        }
+        drop(shell);
+    })?;
+    Ok(running)
 }
 
 impl Admin {

@@ -354,7 +354,7 @@ pub(super) fn clone(local: &Local, call: call::CloneContainer) -> Result<Vec<Str
     }
     let mut restored: Restored = cloned?;
     if let Some(network) = &call.network {
-        for former in container::readdress(&home, network)? {
+        for former in node.beyond_disk_limit(&name, || container::readdress(&home, network))? {
             (restored.notes).retain(|note| !note.contains(&former.to_string()));
         }
     }

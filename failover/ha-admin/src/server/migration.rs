@@ -58,16 +58,21 @@ pub(super) fn perform(local: &mut Local, what: Box<Move>, step: MoveStep) -> Res
     start(local, what, step)?.reply()
 }
 
-pub(super) fn mark_stop(local: &Local, stop: call::StopForMove) -> Result<()> {
-    let node = || local.cluster()?.node(&stop.resource);
-    let (mut watch, node) = (SuspensionWatch::new(node()?), node()?);
+pub(super) fn stop(local: &Local, call: call::StopForMove) -> Result<()> {
+    let node = || local.cluster()?.node(&call.resource);
+    let (mut watch, node, name) = (SuspensionWatch::new(node()?), node()?, call.name.clone());
     watch.run(move || {
-        if !stop.only_if_stopped || node.kept_stopped(&stop.name) {
-            let marked = node.operation().keep_stopped_for_move(&stop.name);
+        if !call.only_if_stopped || node.kept_stopped(&name) {
+            let marked = node.operation().keep_stopped_for_move(&name);
             marked.context("cannot write to the store")?;
         }
         Ok(())
-    })
+    })?;
+    if call.only_if_stopped {
+        return Ok(());
+    }
+    let stop = ha_failover::Request::stop_container(&call.name);
+    local.operate(&call.resource, &stop).map(drop)
 }
 
 /// The resource in which a step works.

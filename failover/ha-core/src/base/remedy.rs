@@ -76,16 +76,16 @@ pub enum Subcommand {
     Start,
     StartContainer,
     Stop,
-    StopContainer,
     Switch,
     Takeover,
     Up,
     Verify,
     WaitSync,
     WipeMetadata,
+    StopContainer = 34,
     /// One that a newer release has named.
     #[serde(other)]
-    Unknown,
+    Unknown = 33,
 }
 
 impl Subcommand {

@@ -95,7 +95,7 @@ pub(super) fn warnings(
             add(
                 Code::QuotaFull,
                 format!(
-                    "container {container} has used {used} of its disk limit of {limit}; delete files in it, or run `failover set-container {name} {container} --disk SIZE`"
+                    "container {container} has used {used} of its disk limit of {limit}; delete files in it, or raise that with `failover set-container {name} {container} --disk ...`"
                 ).into(),
             );
         }

@@ -98,12 +98,12 @@ impl Site {
 
     fn imports(&self) {
         self.run(
-            "create one --rootfs $O/source; same $O/source $C/one/rootfs
+            "create one --rootfs $O/source --privileged; same $O/source $C/one/rootfs
              # From the same file system to other IDs, and through an archive back again.
              create two --rootfs $C/one/rootfs --unprivileged
              [ -z \"$(find $C/two/rootfs -uid -1000000 -o -gid -1000000)\" ]
-             pack $C/two/rootfs; create three --archive $T/image.tar; same $O/source $C/three/rootfs archive
-             remove three; create three --rootfs $C/two/rootfs; same $O/source $C/three/rootfs renamed
+             pack $C/two/rootfs; create three --archive $T/image.tar --privileged; same $O/source $C/three/rootfs archive
+             remove three; create three --rootfs $C/two/rootfs --privileged; same $O/source $C/three/rootfs renamed
              [ $(cat $C/*/rootfs/etc/machine-id | sort -u | wc -l) = 3 ]; grep -x three $C/three/rootfs/etc/hostname
              remove two; remove three",
         );
@@ -135,7 +135,7 @@ impl Site {
     /// As Docker's btrfs driver makes them, with random names. The rollback hides that they are snapshots of each other.
     fn layers_stay_shared(&self) {
         self.run(
-            "create one --rootfs /run/rootfs; cd $C/one/rootfs; btrfs -q subvolume create layer; cd layer
+            "create one --rootfs /run/rootfs --privileged; cd $C/one/rootfs; btrfs -q subvolume create layer; cd layer
              head -c 8M /dev/urandom >base; head -c 400K /dev/urandom | split -b 1000 -a 3; cd ..
              for n in $(seq 16); do
                  next=$(mktemp -up .); btrfs -q subvolume snapshot ${last:-layer} $next; last=$next
@@ -172,7 +172,7 @@ impl Site {
             "btrfs -q subvolume create $O/source; cd $O/source; cp -a /run/rootfs/. .
              for n in $(seq {count}); do btrfs -q subvolume create $n; echo $n >$n/data; done; cd /
              ulimit -n {open_files}
-             create one --rootfs $O/source --deadline 1h; failover snapshot r0 one --name first; failover rollback r0 one first
+             create one --rootfs $O/source --privileged --deadline 1h; failover snapshot r0 one --name first; failover rollback r0 one first
              backup snapshot one --lxcpath $C --into $S; backup send --from $S --to $T/files --files; restore one $T/files
              remove one
              diff -r --no-dereference -x hostname $O/source $O/lxc/one/rootfs

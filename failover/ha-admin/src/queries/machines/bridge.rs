@@ -32,6 +32,13 @@ pub(super) fn lines(facts: &MachineFacts, bridge: &str) -> Vec<String> {
                 "# Its bridge is {port}. Give the bridge the same name on all nodes."
             )];
         }
+        // ifupdown would fail to create the bridge after the port has lost its addresses.
+        _ if !facts.interfaces.is_empty() && !facts.has_bridge_utils => {
+            return owned([
+                "apt install bridge-utils",
+                "# Then run this check again: it prints the lines for the bridge.",
+            ]);
+        }
         None | Some("bond" | "vlan") if facts.network_file.is_empty() => {
             ifupdown(facts, port, bridge)
         }
@@ -46,6 +53,11 @@ pub(super) fn lines(facts: &MachineFacts, bridge: &str) -> Vec<String> {
             format!("# The configuration of {port} is not one that this command can convert."),
         ]
     })
+}
+
+/// Takes the addresses from the port, which stays up.
+fn flush(port: &str) -> String {
+    format!("ip address flush dev {port} scope global; ip -6 route flush default dev {port}")
 }
 
 fn ifupdown(facts: &MachineFacts, port: &str, bridge: &str) -> Option<Vec<String>> {
@@ -110,12 +122,7 @@ fn ifupdown(facts: &MachineFacts, port: &str, bridge: &str) -> Option<Vec<String
     let (path, manual) = (quoted(path), format!("iface {port} inet manual"));
     let (release, raise) = match uses_dhcp {
         true => (format!("ifdown {port}"), format!("ifup {port} {bridge}")),
-        false => (
-            format!(
-                "ip address flush dev {port} scope global; ip -6 route flush default dev {port}"
-            ),
-            format!("ifup {bridge}"),
-        ),
+        false => (flush(port), format!("ifup {bridge}")),
     };
     let edit = format!("sed -i {} {path}", quoted(&edits.join(";")));
     let commands = [
@@ -181,7 +188,11 @@ fn networkd(facts: &MachineFacts, port: &str, bridge: &str) -> Option<Vec<String
             &[of_port, of_link].concat(),
         ),
         file(&format!("{prefix}.network"), &of_bridge),
-        owned([FROM_CONSOLE, "systemctl restart systemd-networkd"]),
+        owned([
+            FROM_CONSOLE,
+            &flush(port),
+            "systemctl restart systemd-networkd",
+        ]),
     ];
     Some(commands.concat())
 }

@@ -28,6 +28,7 @@ pub(super) struct MachineFacts {
     pub(super) cards: Vec<String>,
     pub(super) bridges: Vec<String>,
     pub(super) has_ifupdown: bool,
+    pub(super) has_bridge_utils: bool,
     pub(super) has_networkd: bool,
     /// The beginnings of root's first usable ranges of user and group IDs.
     pub(super) first_ids: [Option<String>; 2],
@@ -69,6 +70,7 @@ impl MachineFacts {
             cards: all("card"),
             bridges: all("bridge"),
             has_ifupdown: has("ifupdown"),
+            has_bridge_utils: has("bridge_utils"),
             has_networkd: has("networkd"),
             first_ids: ["first_uid", "first_gid"].map(|key| all(key).pop()),
             input_chains: all("input_chain"),

@@ -34,6 +34,7 @@ for kind in u g; do
 done
 nft list chains 2>/dev/null | awk '$1 == "table" { table = $2 " " $3 } $1 == "chain" { chain = $2 } / hook input / { print "input_chain=" table " " chain }'
 [ ! -d /run/network ] || echo ifupdown=yes
+! command -v brctl >/dev/null || echo bridge_utils=yes
 [ ! -e /run/systemd/netif/state ] || echo networkd=yes
 if [ -z "${disk-}" ]; then
     :

@@ -41,10 +41,10 @@ pub(super) fn unwritable_mounts(name: &str, usage: &Usage) -> Vec<Finding> {
             && mount.is_writable()
             && !is_mapped
             && !mount.source.starts_with("/sys")
-            && mount
-                .source
-                .metadata()
-                .is_ok_and(|it| it.uid() == 0 && it.gid() == 0 && it.mode() & 0o002 == 0)
+            && mount.source.metadata().is_ok_and(|it| {
+                (it.is_dir() || it.is_file())
+                    && (it.uid(), it.gid(), it.mode() & 0o002) == (0, 0, 0)
+            })
     };
     let warning = |mount: &MountEntry| {
         let source = shown(&mount.source);

@@ -112,6 +112,15 @@ fn counted(group: &Qgroup) -> Option<u64> {
 }
 
 impl Node {
+    /// Changes files in a container although it may have used up its disk limit.
+    pub fn beyond_disk_limit<T>(&self, container: &str, change: impl FnOnce() -> T) -> T {
+        let usage = Usage::read(&self.resource.lxcpath.join(container)).ok();
+        match StoreQuotas::read(&self.resource).zip(usage) {
+            Some((quotas, usage)) => quotas.without_limits(&usage, change, |_| true),
+            None => change(),
+        }
+    }
+
     /// Makes the disk limits of the mounted store hold again: begins a rescan if the kernel has stopped counting, and
     /// restores the limits that an interrupted start has left lifted. It can block while the store's I/O is suspended.
     pub fn repair_quotas(&self) {
