@@ -40,6 +40,9 @@ prepare() {
         command -v pkg-config >/dev/null || missing+=(pkg-config)
         pkg-config --exists 'lxc >= 4.0.5' 2>/dev/null || missing+=(lxc-dev)
         command -v shellcheck >/dev/null || missing+=(shellcheck)
+        # Apply the firewall rules that `check-machines` prints.
+        [ -x /usr/sbin/nft ] || missing+=(nftables)
+        command -v ip >/dev/null || missing+=(iproute2)
         # Looks through the systemd units.
         command -v systemd-analyze >/dev/null || missing+=(systemd)
         # Reads the manual pages; the shells try their completion.

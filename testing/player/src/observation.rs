@@ -94,6 +94,9 @@ impl Container {
     }
 }
 
+/// How the configuration of a move's original begins once it is kept from starting.
+pub const RETIRED: &str = "# This container has moved";
+
 /// The first value of a key in an LXC configuration.
 pub fn setting<'a>(config: &'a str, key: &str) -> Option<&'a str> {
     let mut settings = config.lines().filter_map(|line| line.split_once('='));

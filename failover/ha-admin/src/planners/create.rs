@@ -60,7 +60,7 @@ impl Create {
         let name = &self.name;
         let mut plan = Plan::new("create", Some(name));
         plan.suggest(Some(format!(
-            "failover create-container {name} NAME --unprivileged --template download -- -d debian -r trixie -a amd64"
+            "failover create-container {name} NAME --template download -- -d debian -r trixie -a amd64"
         )));
         plan.require_all_nodes(survey);
         if plan.is_refused() {

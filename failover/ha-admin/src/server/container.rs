@@ -123,6 +123,7 @@ pub(super) fn inspect(
             &resource.mount,
             resource,
         ));
+        findings.extend(obstacles::unreachable_mounts(name, &usage));
         findings.extend(obstacles::unwritable_mounts(name, &usage));
         findings.extend(
             archive

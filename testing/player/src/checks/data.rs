@@ -6,11 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::command::{Id, Request, Source};
 use super::state::State;
 use super::{Check, Ended, Violation};
-use crate::observation::{Container, Entry, Kind, Tree, setting};
+use crate::observation::{Container, Entry, Kind, RETIRED, Tree, setting};
 use crate::site::Ran;
-
-/// The start of the configuration with which a move keeps the original from starting.
-const RETIRED: &str = "# This container has moved";
 
 /// How much of the original a container must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -549,7 +546,7 @@ impl Data {
             if let Some(differences) = differences.collect::<Option<Vec<_>>>() {
                 violations.push(violation(
                     "a container's files are not what they should be",
-                    format!("{id}: {}", differences[0]),
+                    format!("{id}: {}", differences.join("; or ")),
                 ));
             }
             if (possible.iter())

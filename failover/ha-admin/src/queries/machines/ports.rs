@@ -155,13 +155,19 @@ fn closed(
             .or_default()
             .insert(port.number.to_string());
     }
+    let problem = format!("it does not receive {}", described.join(", "));
+    (!described.is_empty()).then(|| Gap::new(GapKind::Ports, problem, opening(chains, rules)))
+}
+
+/// The commands that admit these ports from each address.
+fn opening(chains: &[String], rules: BTreeMap<(IpAddr, &str), BTreeSet<String>>) -> Vec<String> {
     let rules = rules.into_iter().map(|((source, protocol), numbers)| {
         let family = if source.is_ipv4() { "ip" } else { "ip6" };
         let numbers = Vec::from_iter(numbers).join(", ");
         format!("nft insert rule inet filter input {family} saddr {source} {protocol} dport '{{ {numbers} }}' accept")
     });
     // Another table belongs to a program such as ufw or firewalld, which would drop a rule that it has not made.
-    let commands = match chains {
+    match chains {
         [only] if only == "inet filter input" => {
             let advice = "# Put the same rules into /etc/nftables.conf.".to_owned();
             Vec::from_iter(rules.chain([advice]))
@@ -170,7 +176,37 @@ fn closed(
             "# Admit these in its firewall. If it has none, check the routes and the switch."
                 .to_owned(),
         ],
-    };
-    let problem = format!("it does not receive {}", described.join(", "));
-    (!described.is_empty()).then(|| Gap::new(GapKind::Ports, problem, commands))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::process::Command;
+
+    use super::super::facts::{MachineFacts, SCRIPT};
+    use super::*;
+    use crate::base::system::run;
+
+    /// The kernels of the lab's nodes have no nftables, so this runs in a network namespace of its own.
+    #[test]
+    fn nftables_rules_open_the_port_and_are_printed_only_for_debians_table() {
+        let behind_firewall = |table: &str, script: &str| {
+            let script = format!(
+                "PATH=$PATH:/usr/sbin; ip link set lo up
+                 nft 'table {table} {{ chain input {{ type filter hook input priority 0; tcp dport 7788 drop; }}; }}'\n{script}"
+            );
+            run(Command::new("unshare").args(["-rn", "sh", "-c", &script])).unwrap()
+        };
+        let probe =
+            "LC_ALL=C timeout 2 bash -c ': </dev/tcp/127.0.0.1/7788' 2>&1 | grep -c refused; true";
+        for (table, is_opened) in [("inet filter", true), ("ip other", false)] {
+            let chains = MachineFacts::parse(&behind_firewall(table, SCRIPT)).input_chains;
+            let rules = [(([127, 0, 0, 1].into(), "tcp"), ["7788".to_owned()].into())];
+            let commands = opening(&chains, rules.into()).join("\n");
+            assert_eq!(commands.contains("nft "), is_opened, "{chains:?}");
+            let refusals = behind_firewall(table, &format!("{commands}\n{probe}"));
+            assert_eq!(refusals.trim() != "0", is_opened, "{commands}");
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! Finds what would not work in a new container, before it is built.
 
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use ha_container::{Archive, MountEntry, Usage};
 use ha_core::error::chain;
@@ -35,11 +36,9 @@ pub(super) fn unwritable_mounts(name: &str, usage: &Usage) -> Vec<Finding> {
         return Vec::new();
     };
     let is_unwritable = |mount: &&MountEntry| {
-        let is_mapped =
-            (mount.options.iter()).any(|it| it.as_encoded_bytes().starts_with(b"idmap="));
         mount.is_bind()
             && mount.is_writable()
-            && !is_mapped
+            && !is_id_mapped(mount)
             && !mount.source.starts_with("/sys")
             && mount.source.metadata().is_ok_and(|it| {
                 (it.is_dir() || it.is_file())
@@ -63,4 +62,37 @@ pub(super) fn unwritable_mounts(name: &str, usage: &Usage) -> Vec<Finding> {
         .filter(is_unwritable)
         .map(warning)
         .collect()
+}
+
+/// liblxc mounts as the container's root, and would fail the start.
+pub(super) fn unreachable_mounts(name: &str, usage: &Usage) -> Vec<Finding> {
+    let is_closed = |dir: &&Path| {
+        (dir.metadata()).is_ok_and(|it| (it.uid(), it.gid(), it.mode() & 0o011) == (0, 0, 0))
+    };
+    let refusal = |mount: &MountEntry| {
+        let source = node_ops::paths::resolve(&mount.source);
+        let dir = shown(source.ancestors().skip(1).find(is_closed)?).to_string();
+        Some(Finding::error(
+            Code::ContainerConfig,
+            name,
+            format!(
+                "it is unprivileged, and cannot reach {}",
+                shown(&mount.source)
+            ),
+            format!("run `chmod o+x {dir}`, or move the data"),
+        ))
+    };
+    let is_needed = |it: &&MountEntry| {
+        it.is_bind() && !it.has("optional") && it.source.is_absolute() && !is_id_mapped(it)
+    };
+    let mounts = usage.mounts().iter().filter(is_needed);
+    mounts
+        .filter(|_| !usage.id_map().is_empty())
+        .filter_map(refusal)
+        .collect()
+}
+
+/// The host's root sets such a mount up, with the container's IDs.
+fn is_id_mapped(mount: &MountEntry) -> bool {
+    (mount.options.iter()).any(|it| it.as_encoded_bytes().starts_with(b"idmap="))
 }

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 use player::observation::{
-    Backups, Container, HOST_DIR, Kind, Observation, Replica, SERVICE_DIR, STREAMS, Store, Tree,
-    VAULT, setting,
+    Backups, Container, HOST_DIR, Kind, Observation, RETIRED, Replica, SERVICE_DIR, STREAMS, Store,
+    Tree, VAULT, setting,
 };
 
 #[derive(Parser)]
@@ -137,7 +137,14 @@ fn store(mount: &Path, replica: &Replica, sync: bool) -> io::Result<Store> {
 fn container(dir: &Path, init: Option<u32>) -> io::Result<Container> {
     let config = fs::read_to_string(dir.join("config"))?;
     let map = setting(&config, "lxc.idmap").and_then(|map| map.split_whitespace().nth(2));
-    let first_id = map.and_then(|id| id.parse().ok()).unwrap_or(0);
+    let first_id = match map.and_then(|id| id.parse().ok()) {
+        Some(id) => id,
+        // The configuration of a move's original has no ID map, but its files keep their owners.
+        None if config.starts_with(RETIRED) => {
+            fs::metadata(dir.join("rootfs")).map_or(0, |root| root.uid())
+        }
+        None => 0,
+    };
     Ok(Container {
         mode: fs::metadata(dir)?.mode() & 0o7777,
         root: root(dir, &config, first_id)?,
