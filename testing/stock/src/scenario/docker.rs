@@ -46,7 +46,7 @@ impl Scenario<'_> {
         op.run(node, &format!("cat >docker.conf <<END\n{SETTINGS}\nEND"))?;
         op.run(
             node,
-            &format!("failover create-container r0 apps --rootfs {SYSTEM} --config docker.conf"),
+            &format!("failover create-container r0 apps --rootfs {SYSTEM} --unprivileged --config docker.conf"),
         )?;
         op.run(
             node,
