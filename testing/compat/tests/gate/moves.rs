@@ -57,7 +57,7 @@ pub(crate) fn check(cluster: &Cluster) {
 
     assert_eq!(
         perform(cluster, json!("inspect-source"))["progress"],
-        json!({"stage": "retired", "to": "r2", "should_run": true})
+        json!({"stage": "retired", "to": "r2", "should_run": true, "marks_its_stop": false})
     );
     perform(cluster, json!("place"));
     transfer(cluster, "history");
