@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// With the container's name, this is the directory of its move in the source's lxcpath.
 pub const OUTGOING: &str = ".moving-out.";
+/// The same at the destination.
+pub const INCOMING: &str = ".moving-in.";
 /// The file in that directory that has the [`Progress`].
 pub const RECORD: &str = "move.json";
 

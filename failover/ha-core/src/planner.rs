@@ -422,7 +422,16 @@ impl<'a> Planner<'a> {
                 },
                 Some(deadlines.mount),
             ),
-            Action::AllowStart { name } => (Action::KeepStopped { name: name.clone() }, None),
+            Action::AllowStart { name } => {
+                let for_move = (self.facts.containers.get(name)).is_some_and(|it| it.start_pending);
+                (
+                    Action::KeepStopped {
+                        name: name.clone(),
+                        for_move,
+                    },
+                    None,
+                )
+            }
             Action::PrepareRollback { container, .. } => {
                 let container = container.clone();
                 (

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -163,6 +163,13 @@ impl CreateContainer {
         let digest = fnv1a(&serde_json::to_vec(&options).unwrap_or_default());
         format!("# Created by `failover create-container` ({digest:016x}).\n")
     }
+
+    /// Whether the user's settings map its users. Those that only add higher IDs to our map do not.
+    pub(crate) fn maps_own_users(&self) -> bool {
+        let extra = lxc_rs::ConfigFile::parse(self.extra_config.as_bytes());
+        let map = ha_container::Usage::of(Path::new("/"), &extra).id_map();
+        !map.is_empty() && (0..=u16::MAX).any(|id| map.user(id.into()).is_some())
+    }
 }
 
 /// What a node offers to a new container.
@@ -187,6 +194,9 @@ pub(crate) struct Inspection {
     pub(crate) unfinished: bool,
     /// Its init is systemd, as far as that is known beforehand.
     pub(crate) systemd: bool,
+    /// [`CreateContainer::maps_own_users`] on this node, which can read the includes in the store.
+    #[serde(default)]
+    pub(crate) maps_own_users: bool,
 }
 
 /// Whether a bridge is none of the NAT bridges that other software creates.

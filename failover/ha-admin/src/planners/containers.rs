@@ -57,20 +57,6 @@ pub(crate) fn placed_container<'f>(
     container
 }
 
-/// Refuses to change the original of an interrupted move. The rerun would put the copy in its place regardless.
-pub(crate) fn refuse_retired(plan: &mut Plan<'_>, facts: &Facts, name: &str) {
-    if let Some(to) = (facts.containers.get(name)).and_then(|it| it.moved_to.as_ref()) {
-        let resume = Run::MoveContainer.of(&facts.resource).with(name);
-        plan.finding(Finding::new(
-            Severity::Error,
-            Code::OperationOpen,
-            format!("container {name}"),
-            format!("its move to {to} was interrupted, and only the copy counts now"),
-            advice!("run {} first", resume.with("--to").with(to)),
-        ));
-    }
-}
-
 /// Refuses to take a container's files, or `only_root` those of its root file system, from the host or from a running
 /// container that is not among the `stopped`.
 pub(crate) fn refuse_running_users(

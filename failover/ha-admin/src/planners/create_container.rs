@@ -54,13 +54,17 @@ impl CreateContainer {
         if let Some(export) = host.call(call::ReadExport(new.clone().into()))? {
             findings = new.take_over(export, &survey)?;
         }
-        let new = new.completed(&survey)?;
+        let mut new = new.completed(&survey)?;
         let mut inspection = host.call(call::InspectContainer(new.clone().into()))?;
+        if new.unprivileged && inspection.maps_own_users {
+            new.unprivileged = false;
+            inspection = host.call(call::InspectContainer(new.clone().into()))?;
+        }
         inspection.findings.extend(findings);
         new.plan_from(&survey, &inspection)?.bound(hosts)
     }
 
-    /// Whether the user's settings decide its IDs. Those that only add higher IDs to our map do not.
+    /// Whether the user's settings decide its IDs, as far as this node can read them.
     fn has_own_id_map(&self) -> Result<bool> {
         let extra = lxc_rs::ConfigFile::parse(self.extra_config.as_bytes());
         let map = Usage::of(Path::new("/"), &extra).id_map();
@@ -71,7 +75,7 @@ impl CreateContainer {
                     .remedy("remove that line, or add --privileged"),
             );
         }
-        Ok(clears || (0..=u16::MAX).any(|id| map.user(id.into()).is_some()))
+        Ok(clears || self.maps_own_users())
     }
 
     /// Takes the archive's settings where the options are silent. Returns findings on those that are left out.

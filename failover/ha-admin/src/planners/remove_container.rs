@@ -6,7 +6,7 @@ use crate::action::Action;
 use crate::model::container_tables::unregister;
 use crate::plan::Plan;
 use crate::planners::change::{Activation, Change};
-use crate::planners::containers::{active_store, refuse_retired};
+use crate::planners::containers::active_store;
 use crate::planners::survey::Survey;
 use crate::protocol::call;
 use crate::session::hosts::Hosts;
@@ -82,7 +82,9 @@ impl RemoveContainer {
             plan.finding(finding);
             return Ok(plan);
         }
-        refuse_retired(&mut plan, facts, name);
+        if let Some(refusal) = facts.retired_original(name) {
+            plan.finding(refusal);
+        }
         for finding in facts.data_in_use(name) {
             plan.finding(finding);
         }

@@ -8,7 +8,7 @@ use crate::model::limits::Limits;
 use crate::model::ready::ReadyCheck;
 use crate::plan::Plan;
 use crate::planners::change::{Activation, Change};
-use crate::planners::containers::{active_store, placed_container, refuse_retired};
+use crate::planners::containers::{active_store, placed_container};
 use crate::planners::survey::{NodeSurvey, Survey};
 use crate::protocol::call;
 use crate::session::hosts::Hosts;
@@ -61,7 +61,9 @@ impl SetContainer {
         else {
             return Ok(plan);
         };
-        refuse_retired(&mut plan, facts, name);
+        if let Some(refusal) = facts.retired_original(name) {
+            plan.finding(refusal);
+        }
         if let Some(ready) = &self.ready {
             let ready = ready.to_toml(placed.and_then(|it| Some(it.addresses.first()?.ip)));
             let mut change = Change::of(&survey);

@@ -1,5 +1,7 @@
 //! Runs commands on the active node, and in its containers.
 
+mod keepalive;
+
 use std::io::{self, IsTerminal, PipeWriter};
 use std::os::fd::AsFd;
 use std::process::{Command, ExitStatus};
@@ -118,6 +120,7 @@ impl<'a> Shell<'a> {
 /// Drops `shell` with the result, or when nobody reads this process's output any more. sshd lets a command without a
 /// terminal run on after its client has gone.
 fn hold_while_attended(shell: OpenShell) -> io::Result<PipeWriter> {
+    keepalive::probe_ssh_client();
     let (ended, running) = io::pipe()?;
     std::thread::Builder::new().spawn(move || {
         for stream in [io::stderr().as_fd(), io::stdout().as_fd()] {

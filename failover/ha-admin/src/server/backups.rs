@@ -331,10 +331,13 @@ pub(super) fn restore_path(
     let cluster = local.cluster()?;
     let resource = cluster.placement().resource(resource)?;
     let selection = nearest(resource, selection);
-    ask(
-        local,
-        &Request::RestorePath(selection, resource.lxcpath.clone(), path),
-    )
+    let request = Request::RestorePath(selection, resource.lxcpath.clone(), path);
+    // The helper's error arrives as text.
+    let over_limit = std::io::Error::from(nix::errno::Errno::EDQUOT).to_string();
+    ask(local, &request).map_err(|error| match error.chain().contains(&over_limit) {
+        true => error.remedy("free some space in the container, or raise its limit with `failover set-container --disk`"),
+        false => error,
+    })
 }
 
 /// Returns remarks.

@@ -74,6 +74,7 @@ pub(super) fn inspect(
             built: true,
             unfinished,
             systemd: guest::has_systemd(new, archive),
+            maps_own_users: new.maps_own_users(),
         });
     }
     if store.inode(name).is_ok() {
@@ -123,8 +124,13 @@ pub(super) fn inspect(
             &resource.mount,
             resource,
         ));
-        findings.extend(obstacles::unreachable_mounts(name, &usage));
-        findings.extend(obstacles::unwritable_mounts(name, &usage));
+        findings.extend(obstacles::overlapping_ids(&usage));
+        findings.extend(obstacles::unreachable_paths(
+            name,
+            &lxcpath.join(name),
+            &usage,
+        ));
+        findings.extend(obstacles::unusable_mounts(name, &usage));
         findings.extend(
             archive
                 .into_iter()
@@ -136,6 +142,7 @@ pub(super) fn inspect(
         built: false,
         unfinished: true,
         systemd: guest::has_systemd(new, archive),
+        maps_own_users: new.maps_own_users(),
     })
 }
 

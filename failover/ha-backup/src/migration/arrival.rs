@@ -161,7 +161,7 @@ impl Arrival {
     }
 
     fn pool_name(&self) -> String {
-        format!(".moving-in.{}", self.0.container)
+        format!("{}{}", ha_container::migration::INCOMING, self.0.container)
     }
 
     fn pool(&self) -> Result<Pool> {

@@ -520,6 +520,9 @@ actions! {
     KeepStopped {
         /// Its name.
         name: String,
+        /// A move to another store is still to start it.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        for_move: bool,
     } = "keep-stopped" ["store"]: "record that container {name} stays stopped";
     /// Revert [`Action::KeepStopped`].
     #[non_exhaustive]

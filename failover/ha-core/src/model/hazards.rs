@@ -232,6 +232,21 @@ impl Facts {
         })
     }
 
+    /// Refuses to use the original of an interrupted move. The rerun would put the copy in its place regardless.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn retired_original(&self, container: &str) -> Option<Finding> {
+        let to = self.containers.get(container)?.moved_to.as_ref()?;
+        let resume = Run::MoveContainer.of(&self.resource).with(container);
+        Some(Finding::new(
+            Severity::Error,
+            Code::OperationOpen,
+            format!("container {container}"),
+            format!("its move to {to} was interrupted, and only the copy counts now"),
+            advice!("run {} first", resume.with("--to").with(to)),
+        ))
+    }
+
     /// Containers and volumes in use that the placement does not move. They keep this node from
     /// being demoted.
     pub(crate) fn unplaced(&self, resource: &Resource) -> Vec<Finding> {

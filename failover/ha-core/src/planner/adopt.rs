@@ -174,7 +174,13 @@ impl Planner<'_> {
         for (name, container) in &facts.containers {
             let name = name.clone();
             if is_stopped(container) && !container.kept_stopped {
-                self.add_step(Action::KeepStopped { name }, QUICK_STEP_DEADLINE);
+                self.add_step(
+                    Action::KeepStopped {
+                        name,
+                        for_move: false,
+                    },
+                    QUICK_STEP_DEADLINE,
+                );
             } else if container.running() && container.kept_stopped {
                 self.add_step(Action::AllowStart { name }, QUICK_STEP_DEADLINE);
             }

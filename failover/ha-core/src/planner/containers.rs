@@ -73,7 +73,10 @@ impl<'a> Planner<'a> {
         let awaits_start = facts.is_some_and(|it| it.start_pending && !it.running());
         if !self.is_kept_stopped(container) || awaits_start {
             self.add_step(
-                Action::KeepStopped { name: name.clone() },
+                Action::KeepStopped {
+                    name: name.clone(),
+                    for_move: false,
+                },
                 QUICK_STEP_DEADLINE,
             );
         }
@@ -86,6 +89,7 @@ impl<'a> Planner<'a> {
         let Some(spec) = self.require_container_on_active_node(container) else {
             return;
         };
+        self.findings.extend(self.facts.retired_original(container));
         let name = spec.name.clone();
         let allow_start_action = Action::AllowStart { name: name.clone() };
         if self.is_kept_stopped(container) {
@@ -124,6 +128,7 @@ impl<'a> Planner<'a> {
             return;
         };
         self.require_complete_snapshot(container, name);
+        self.findings.extend(self.facts.retired_original(container));
         self.findings.extend(self.facts.data_in_use(container));
         // The container's present state is saved as a snapshot under the first unused name of
         // `keep_as`, `keep_as-2` and so on. An interrupted run's snapshot is not reused, because

@@ -263,7 +263,9 @@ impl Model {
                 }
                 node.ledger.fsid = Some(FSID.into());
             }
-            Action::KeepStopped { name: container } => {
+            Action::KeepStopped {
+                name: container, ..
+            } => {
                 return self.in_store(name, |data| _ = data.kept_stopped.insert(container.clone()));
             }
             Action::AllowStart { name: container } => {

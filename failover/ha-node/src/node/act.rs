@@ -130,6 +130,11 @@ impl Operation<'_> {
             Action::ActivateHook => self.activate_hook(),
             Action::DeactivateHook => self.deactivate_hook(),
 
+            Action::KeepStopped {
+                name,
+                for_move: true,
+                ..
+            } => self.keep_stopped_for_move(name),
             Action::KeepStopped { name, .. } => self.keep_stopped(name),
             Action::AllowStart { name, .. } => self.allow_start(name),
             Action::RollBack {

@@ -14,6 +14,7 @@ use super::confirmation::DETACHED;
 use super::step::{Performed, error, failed};
 use super::users::Data;
 use crate::node::Operation;
+use ha_container::migration::{INCOMING, OUTGOING};
 use ha_core::done::{Done, Failure};
 use ha_core::error::{Error, ErrorKind, Result, chain};
 use ha_core::model::facts::SnapshotFacts;
@@ -101,6 +102,7 @@ impl Node {
     pub(super) fn defined(&self) -> Result<Vec<String>> {
         let lxcpath = &self.resource.lxcpath;
         let mut all = names(lxcpath)?;
+        all.retain(|name| !name.starts_with(OUTGOING) && !name.starts_with(INCOMING));
         all.retain(|name| lxcpath.join(name).join("config").is_file());
         Ok(all)
     }

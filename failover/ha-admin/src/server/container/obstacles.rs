@@ -1,11 +1,14 @@
 //! Finds what would not work in a new container, before it is built.
 
+use std::fs::Metadata;
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use ha_container::{Archive, MountEntry, Usage};
 use ha_core::error::chain;
 use ha_failover::{Code, Finding};
+use lxc_rs::IdMap;
 use node_ops::shown;
 
 use super::guest::NO_INIT;
@@ -29,67 +32,105 @@ pub(super) fn in_archive(archive: &Archive, new: &CreateContainer, usage: &Usage
     owners.into_iter().chain(init).collect()
 }
 
-/// The host's root is a stranger to an unprivileged container.
-pub(super) fn unwritable_mounts(name: &str, usage: &Usage) -> Vec<Finding> {
+/// Whether the container lacks the permission `bit` (4 read, 2 write, 1 search) because it is neither the owner of
+/// `path` nor in its group. A file with an ACL is assumed to grant it.
+fn is_denied(map: &IdMap, path: &Path, bit: u32) -> bool {
+    let is_foreign = |file: &Metadata| {
+        let is_own = |id| map.user(id) == Some(file.uid()) || map.group(id) == Some(file.gid());
+        !(0..=u32::from(u16::MAX)).any(is_own)
+    };
+    let has_acl = || rustix::fs::getxattr(path, "system.posix_acl_access", &mut [0_u8; 0]).is_ok();
+    !map.is_empty()
+        && path.metadata().is_ok_and(|file| {
+            (file.is_dir() || file.is_file())
+                && file.mode() & bit == 0
+                && !has_acl()
+                && is_foreign(&file)
+        })
+}
+
+/// Warns of mounts that the container can reach, but not use.
+pub(super) fn unusable_mounts(name: &str, usage: &Usage) -> Vec<Finding> {
     let map = usage.id_map();
-    let Some((user, group)) = map.user(0).zip(map.group(0)) else {
-        return Vec::new();
-    };
-    let is_unwritable = |mount: &&MountEntry| {
-        mount.is_bind()
-            && mount.is_writable()
-            && !is_id_mapped(mount)
-            && !mount.source.starts_with("/sys")
-            && mount.source.metadata().is_ok_and(|it| {
-                (it.is_dir() || it.is_file())
-                    && (it.uid(), it.gid(), it.mode() & 0o002) == (0, 0, 0)
-            })
-    };
     let warning = |mount: &MountEntry| {
+        let (user, group) = map.user(0).zip(map.group(0))?;
+        let (verb, bit, alternative) = match mount.is_writable() {
+            true => ("write to", 2, "make the mount read-only"),
+            false => ("read", 4, "let others read it"),
+        };
         let source = shown(&mount.source);
-        Finding::warning(
-            Code::ContainerConfig,
-            name,
-            format!(
-                "it is unprivileged, and cannot write to {source}, which belongs to the host's root"
-            ),
-            format!("run `chown {user}:{group} {source}`, or make the mount read-only"),
-        )
+        is_denied(&map, &mount.source, bit).then(|| {
+            Finding::warning(
+                Code::ContainerConfig,
+                name,
+                format!("it is unprivileged, and cannot {verb} {source}, which belongs to a user of the host"),
+                format!("run `chown {user}:{group} {source}`, or {alternative}"),
+            )
+        })
     };
+    let is_checked =
+        |it: &&MountEntry| it.is_bind() && !is_id_mapped(it) && !it.source.starts_with("/sys");
     usage
         .mounts()
         .iter()
-        .filter(is_unwritable)
-        .map(warning)
+        .filter(is_checked)
+        .filter_map(warning)
         .collect()
 }
 
-/// liblxc mounts as the container's root, and would fail the start.
-pub(super) fn unreachable_mounts(name: &str, usage: &Usage) -> Vec<Finding> {
-    let is_closed = |dir: &&Path| {
-        (dir.metadata()).is_ok_and(|it| (it.uid(), it.gid(), it.mode() & 0o011) == (0, 0, 0))
-    };
-    let refusal = |mount: &MountEntry| {
-        let source = node_ops::paths::resolve(&mount.source);
-        let dir = shown(source.ancestors().skip(1).find(is_closed)?).to_string();
+/// liblxc mounts the container's root and its binds as the container's root user, and would fail the start.
+pub(super) fn unreachable_paths(name: &str, home: &Path, usage: &Usage) -> Vec<Finding> {
+    let map = usage.id_map();
+    let refusal = |path: &Path| {
+        let resolved = node_ops::paths::resolve(path);
+        let closed = resolved
+            .ancestors()
+            .skip(1)
+            .find(|dir| is_denied(&map, dir, 1))?;
         Some(Finding::error(
             Code::ContainerConfig,
             name,
-            format!(
-                "it is unprivileged, and cannot reach {}",
-                shown(&mount.source)
-            ),
-            format!("run `chmod o+x {dir}`, or move the data"),
+            format!("it is unprivileged, and cannot reach {}", shown(path)),
+            match closed.parent() == home.parent() && closed.join("config").exists() {
+                // Opening a container's directory would expose its setuid programs to the host's users.
+                true => "move the data out of the other container's directory".to_owned(),
+                false => format!("run `chmod o+x {}`, or move the data", shown(closed)),
+            },
         ))
     };
     let is_needed = |it: &&MountEntry| {
         it.is_bind() && !it.has("optional") && it.source.is_absolute() && !is_id_mapped(it)
     };
-    let mounts = usage.mounts().iter().filter(is_needed);
-    mounts
-        .filter(|_| !usage.id_map().is_empty())
-        .filter_map(refusal)
-        .collect()
+    let sources = usage
+        .mounts()
+        .iter()
+        .filter(is_needed)
+        .map(|it| it.source.as_path());
+    sources.chain([home]).filter_map(refusal).collect()
+}
+
+/// The kernel rejects a map whose ranges overlap, in the container or on the host.
+pub(super) fn overlapping_ids(usage: &Usage) -> Option<Finding> {
+    let parsed = usage.values("lxc.idmap").filter_map(|value| {
+        let (line, number) = (value.to_str()?, |word: &str| word.parse::<u64>().ok());
+        let [kind, inside, outside, count] = Vec::from_iter(line.split_whitespace())[..] else {
+            return None;
+        };
+        let range = |first| Some(number(first)?..number(first)?.saturating_add(number(count)?));
+        Some((line, kind, [range(inside)?, range(outside)?]))
+    });
+    let all = Vec::from_iter(parsed);
+    let intersect = |(a, b): (&Range<u64>, &Range<u64>)| a.start < b.end && b.start < a.end;
+    all.iter().enumerate().find_map(|(at, (line, kind, ranges))| {
+        let (earlier, ..) = (all[..at].iter())
+            .find(|(_, its_kind, its)| its_kind == kind && its.iter().zip(ranges).any(intersect))?;
+        Some(Finding::error(
+            Code::ContainerConfig,
+            "--config",
+            format!("the ranges `{earlier}` and `{line}` of lxc.idmap overlap"),
+            "give the whole map, for users and groups, which then takes the place of the default one",
+        ))
+    })
 }
 
 /// The host's root sets such a mount up, with the container's IDs.
