@@ -92,8 +92,8 @@ table! {
             "permanent", "operations are refused, except those that stop the service";
         WIPED_LEDGER = "ledger.json.wiped", Some(FORMAT_VERSION), "the ledger from before `wipe-metadata`",
             "until the next wipe", "it is never read";
-        JOURNAL = "journal.jsonl", None, "the operation journal",
-            "rotated at 4 MiB, with three older files", "damaged lines are skipped; plans warn of those that are not cut short";
+        JOURNAL = "journal.jsonl", None, "the operation journal. A plan reads only what follows the last line that is marked `settled`",
+            "rotated at 4 MiB, with three older files", "damaged lines are skipped; plans warn of those that they read, unless they are cut short";
         CHECK_JOURNAL = "checks", None, "the journal of integrity commands",
             "rotated like the operation journal", "damaged lines are skipped";
         LOCK = "lock", None, "the lock, and the name of its holder",

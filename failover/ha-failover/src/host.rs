@@ -7,7 +7,7 @@ use ha_core::finding::Finding;
 use ha_core::model::preflight::{Published, Reuse};
 use ha_core::model::records::maintenance::Maintenance;
 use ha_core::placement::Resource;
-use ha_node::journal::{HistoryEntry, Journal, history};
+use ha_node::journal::{HistoryEntry, Journal};
 use ha_node::node::cib::Control;
 use ha_node::state::arbiter::noted;
 use ha_node::state::ledger::StateDir;
@@ -17,6 +17,7 @@ use crate::control::backend::{Backend, Controllers};
 use crate::control::cluster::Cluster;
 use crate::control::machine::Machine;
 use crate::preflight::{self, Reports, Subject};
+use crate::status::Transition;
 
 /// The machine that this process runs on.
 pub(crate) struct Host;
@@ -56,8 +57,8 @@ impl Machine for Host {
 
     fn history(&self, cluster: &Cluster, resource: &str) -> Vec<HistoryEntry> {
         let state = StateDir::at(&cluster.placement.local.state_dir, resource);
-        let journal = Journal::in_dir(state.path()).read().unwrap_or_default();
-        history(&journal.records)
+        let latest = Journal::in_dir(state.path()).latest_history(Transition::are_recent_in);
+        latest.unwrap_or_default()
     }
 
     fn requirements(&self, subjects: &[Subject<'_>]) -> Published {

@@ -206,8 +206,11 @@ struct ResourceCache {
 impl ResourceCache {
     fn read_journal(&mut self, name: &str, node: &Node) {
         let length = node.records().journal_length();
+        let suffice = |latest: &[_]| {
+            self.operations.is_continued_by(latest) && Transition::are_recent_in(latest)
+        };
         if length != self.journal_length
-            && let Ok(history) = node.history()
+            && let Ok(history) = node.records().latest_history(suffice)
         {
             self.operations.take_in(&history);
             self.transitions = Transition::recent(name, &history);

@@ -8,20 +8,21 @@
 //! next operation; three older files are kept. The records of an interrupted operation are copied
 //! before their file is deleted.
 //!
+//! The end of an operation is marked as *settled* if no operation is open and no line is damaged.
+//! A plan reads only what follows the last such line, so its cost does not grow with the history.
+//!
 //! If a crash interrupts a write, the journal has an incomplete line. That is normal and harmless:
 //! its step was not started. Such a line is *torn*: it does not end with `}` as records do. The
 //! next writer closes it. Any other unreadable line is damage, and is listed in
 //! [`Records::unreadable`].
 
 mod log;
+mod read;
 mod scrub;
 mod secrets;
 
-use std::collections::HashSet;
-use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bounded_read::Limit;
@@ -34,6 +35,8 @@ use ha_core::stored;
 use ha_core::exec::journal::open_records;
 pub use ha_core::exec::journal::{Entry, HistoryEntry, PastStep, Record, history, open_operation};
 pub use log::OperationLog;
+use read::unread;
+pub use read::{Line, Records};
 
 const FILE: &str = stored::JOURNAL.name;
 /// No operation starts in a file of this size.
@@ -42,34 +45,8 @@ const LIMIT: u64 = 4 << 20;
 const OLDER: usize = 3;
 /// Closes a torn line. No record ends like this.
 const TORN: &[u8] = b" (torn)\n";
-
-/// The contents of a journal.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Records {
-    /// The records, oldest first.
-    pub records: Vec<Record>,
-    /// Lines that were interrupted by a crash. They are not damage.
-    pub torn: Vec<Line>,
-    /// Damaged lines: their content is lost.
-    pub unreadable: Vec<Line>,
-}
-
-/// A line of a journal file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Line {
-    /// The file.
-    pub file: PathBuf,
-    /// The line's number, from 1.
-    pub number: usize,
-}
-
-impl fmt::Display for Line {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", node_ops::shown(&self.file), self.number)
-    }
-}
+/// The end of a settled line.
+const SETTLED: &[u8] = b",\"settled\":true}\n";
 
 /// A resource's journal on a local file system.
 #[derive(Debug)]
@@ -111,6 +88,12 @@ impl Journal {
             let message = format!("journal {} cannot be written", path.display());
             Error::io(ErrorKind::State, message, e)
         };
+        let mut line = line(record);
+        // After an error the next operation tries again.
+        if matches!(record.entry, Entry::End { .. }) && self.settle(record).unwrap_or(false) {
+            line.truncate(line.len() - b"}\n".len());
+            line.extend_from_slice(SETTLED);
+        }
         let mut file = match self.file.take() {
             // Between operations the file may have been replaced.
             Some(file) if !matches!(record.entry, Entry::Begin { .. }) => file,
@@ -123,14 +106,23 @@ impl Journal {
             self.rotate(&mut file)?;
             file = self.open()?;
         }
-        file.write_all(&line(record)).map_err(wrap)?;
+        file.write_all(&line).map_err(wrap)?;
         file.sync_data().map_err(wrap)?;
         self.file = Some(file);
-        if matches!(record.entry, Entry::End { .. }) {
-            // Readers mask them anyway, and the next operation tries again.
-            let _ = self.remove_secrets();
-        }
         Ok(())
+    }
+
+    /// Removes the secrets that may remain, and returns whether `end` settles the journal.
+    fn settle(&mut self, end: &Record) -> Result<bool> {
+        if self
+            .unsettled_lines()?
+            .is_none_or(|lines| secrets::may_be_in(&lines))
+        {
+            self.remove_secrets()?;
+        }
+        let mut unsettled = self.read_unsettled()?;
+        unsettled.records.push(end.clone());
+        Ok(unsettled.unreadable.is_empty() && open_records(&unsettled.records).is_none())
     }
 
     /// Opens the file for appending and closes a torn last line, so that it stays a line of its
@@ -166,9 +158,8 @@ impl Journal {
         };
         // The open operation may have started in the file that is deleted. Its records are copied and flushed before
         // that.
-        let mut oldest = Records::default();
-        self.read_file(&self.older(OLDER), None, &mut oldest)?;
-        if let Some(open) = open_records(&self.read()?.records)
+        if let Some(open) = open_records(&self.read_unsettled()?.records)
+            && let oldest = self.read_oldest()?
             && open.iter().any(|begin| oldest.records.contains(begin))
         {
             let copy: Vec<u8> = open.into_iter().flat_map(line).collect();
@@ -197,82 +188,13 @@ impl Journal {
         }
     }
 
-    /// Reads all existing records.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::State`] when a file cannot be read. An unreadable line is not an error; it is
-    /// part of the result.
-    pub fn read(&self) -> Result<Records> {
-        // The newest first: if another process renames a file meanwhile, it is read twice, which is noticed.
-        let mut files = Vec::new();
-        let mut seen = HashSet::new();
-        for n in 0..=OLDER {
-            let path = self.older(n);
-            let opened = match File::open(&path) {
-                Ok(file) => file,
-                Err(e)
-                    if matches!(
-                        e.kind(),
-                        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-                    ) =>
-                {
-                    continue;
-                }
-                Err(e) => return Err(unread(&path, e)),
-            };
-            let data = opened.metadata().map_err(|e| unread(&path, e))?;
-            if seen.insert((data.dev(), data.ino())) {
-                files.push((path, opened));
-            }
-        }
-        let mut all = Records::default();
-        for (path, file) in files.into_iter().rev() {
-            self.read_file(&path, Some(file), &mut all)?;
-        }
-        Ok(all)
-    }
-
-    fn read_file(&self, path: &Path, file: Option<File>, all: &mut Records) -> Result<()> {
-        let file = match file.map_or_else(|| File::open(path), Ok) {
-            Ok(file) => file,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(e) => return Err(unread(path, e)),
-        };
-        let bytes = bounded_read::read_from(file, Limit::LOG).map_err(|e| unread(path, e))?;
-        for (number, line) in (1..).zip(bytes.split_inclusive(|byte| *byte == b'\n')) {
-            let at = || Line {
-                file: path.to_owned(),
-                number,
-            };
-            match parse(line) {
-                Some(record) => all.records.push(record),
-                None if line == b"\n" => {}
-                None if torn(line) => all.torn.push(at()),
-                None => all.unreadable.push(at()),
-            }
-        }
-        Ok(())
-    }
-
     /// The operation with a beginning and no end, if there is one.
     ///
     /// # Errors
     ///
     /// As [`Journal::read`].
     pub fn open_operation(&self) -> Result<Option<OpenOperation>> {
-        Ok(open_operation(&self.read()?.records))
-    }
-}
-
-fn unread(path: &Path, error: io::Error) -> Error {
-    let message = format!("journal {} cannot be read", path.display());
-    let too_large = error.kind() == io::ErrorKind::FileTooLarge;
-    let error = Error::io(ErrorKind::State, message, error);
-    if too_large {
-        error.remedy("journals are rotated at 4 MiB, so this file is damaged: move it away")
-    } else {
-        error
+        Ok(open_operation(&self.read_unsettled()?.records))
     }
 }
 

@@ -79,6 +79,11 @@ impl Transition {
         all.take(2 * LISTED).collect()
     }
 
+    /// Whether older operations would add nothing to [`Transition::recent`].
+    pub(crate) fn are_recent_in(history: &[HistoryEntry]) -> bool {
+        Self::recent("", history).len() == 2 * LISTED
+    }
+
     fn of(node: &str, entry: &HistoryEntry) -> Option<Self> {
         if !matches!(entry.outcome.as_deref()?, "done" | "incomplete") {
             return None;

@@ -57,6 +57,11 @@ fn replacement(old: &[u8]) -> Option<Vec<u8>> {
     })
 }
 
+/// Whether any of these lines may have a secret.
+pub(super) fn may_be_in(lines: &[u8]) -> bool {
+    lines.split(|byte| *byte == b'\n').any(suspect)
+}
+
 fn suspect(line: &[u8]) -> bool {
     !line.trim_ascii_end().ends_with(MARKED) && may_expose(&String::from_utf8_lossy(line))
 }

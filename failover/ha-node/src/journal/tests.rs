@@ -2,6 +2,7 @@
 use super::*;
 use ha_core::model::action::Action;
 use serde_json::json;
+use std::os::unix::fs::MetadataExt;
 
 /// Written by version 0.1.0.
 const OLD: &str = r#"{"op":"20261101T100000Z-77","mono_ms":1,"wall":"2026-11-01T10:00:00.000Z","entry":"begin","plan":{"request":{"request":"takeover","attest":"Ann: pulled both cords","declare_data_current":null,"promote_unfenced":null,"peer_power":null},"resource":"r0","node":"node1","evidence":"node2","findings":[],"steps":[{"action":{"do":"promote-fenced"},"deadline_ms":30000,"predicted_ms":616,"in_gap":true,"optional":false}],"undo":[{"action":{"do":"demote"},"deadline_ms":15000,"once_begun":0}],"running":["app","db"],"resumes":null,"boot_id":"b"},"evidence":{"node":"node2","proof":{"kind":"attested","text":"Ann: pulled both cords"}},"pid":77}
@@ -410,7 +411,7 @@ fn record_with_duplicate_keys_or_extreme_numbers_round_trips() {
 }
 
 #[track_caller]
-fn assert_hidden(value: impl fmt::Debug) {
+fn assert_hidden(value: impl std::fmt::Debug) {
     let text = format!("{value:?}");
     assert!(!text.contains("HUSH"), "{text}");
 }
@@ -464,4 +465,46 @@ fn secrets_in_an_old_journal_are_masked_when_read_and_removed_at_the_next_append
         (all.records, all.torn),
         ([&old.records[..], &new].concat(), old.torn)
     );
+}
+
+/// Appends an operation without an end, or with one.
+fn append_operation(journal: &mut Journal, op: &str, request: &str, ends: bool) {
+    let entries = [begin_of(request), intent(), end()];
+    for entry in entries.into_iter().take(2 + usize::from(ends)) {
+        journal.append(&record(op, entry)).unwrap();
+    }
+}
+
+#[test]
+fn a_plan_reads_only_the_records_since_no_operation_was_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut journal = Journal::in_dir(dir.path());
+    journal.limit = 1;
+    let unsettled = |journal: &Journal| journal.read_unsettled().unwrap().records.len();
+    append_operation(&mut journal, "a", "stop", true);
+    append_operation(&mut journal, "b", "up", true);
+    assert_eq!(unsettled(&journal), 0);
+
+    append_operation(&mut journal, "c", "stop", false);
+    append_operation(&mut journal, "d", "up", true);
+    assert_eq!(unsettled(&journal), 5);
+    assert_eq!(journal.open_operation().unwrap().unwrap().id, "c");
+
+    append_operation(&mut journal, "e", "stop", true);
+    assert_eq!(unsettled(&journal), 0);
+}
+
+#[test]
+fn the_latest_history_has_only_as_many_operations_as_are_needed() {
+    let dir = tempfile::tempdir().unwrap();
+    let operation =
+        |n: usize| [begin(), intent(), end()].map(|it| line(&record(&n.to_string(), it)));
+    let lines = Vec::from_iter((0..2000).flat_map(operation));
+    fs::write(dir.path().join("journal.jsonl.1"), lines[..5990].concat()).unwrap();
+    fs::write(dir.path().join(FILE), lines[5990..].concat()).unwrap();
+    let journal = Journal::in_dir(dir.path());
+    let all = history(&journal.read().unwrap().records);
+    let latest = journal.latest_history(|latest| latest.len() >= 10).unwrap();
+    assert!((10..200).contains(&latest.len()) && all.ends_with(&latest));
+    assert_eq!(journal.latest_history(|_| false).unwrap(), all);
 }

@@ -559,7 +559,11 @@ impl Records {
     fn operations(&self, quiet: Option<&IdleCache>) -> Operations {
         let look = || {
             let mut unseen = Vec::new();
-            let journal = seen(&mut unseen, UnseenKind::Journal, self.journal.read());
+            let journal = seen(
+                &mut unseen,
+                UnseenKind::Journal,
+                self.journal.read_unsettled(),
+            );
             Operations {
                 open: ha_core::exec::journal::open_operation(&journal.records),
                 damage: journal.unreadable.iter().map(ToString::to_string).collect(),

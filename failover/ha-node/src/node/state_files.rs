@@ -234,6 +234,18 @@ impl Records {
         self.state.ledger()
     }
 
+    /// The latest operations, oldest first: enough of them to satisfy `suffice`, or else all.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::State`].
+    pub fn latest_history(
+        &self,
+        suffice: impl Fn(&[HistoryEntry]) -> bool,
+    ) -> Result<Vec<HistoryEntry>> {
+        self.journal.latest_history(suffice)
+    }
+
     /// A number that changes with each record of the journal.
     pub fn journal_length(&self) -> u64 {
         self.journal.length()

@@ -8,6 +8,7 @@ use node_ops::files;
 use ha_core::model::request::Request;
 use ha_core::runtime;
 use ha_core::stored;
+use ha_node::journal::HistoryEntry;
 use ha_node::node::Node;
 
 /// Has a file for each resource with an unfinished boot. Its content is [`last_intervention`] at that boot.
@@ -20,10 +21,11 @@ pub(super) fn marker(name: &str) -> PathBuf {
 /// Identifies the last operation by which an operator took charge of the resource.
 pub(super) fn last_intervention(node: &Node) -> String {
     let harmless = [Request::Boot, Request::Up, Request::Start, Request::Reload].map(|r| r.name());
-    let history = node.history().unwrap_or_default();
-    let last = history
-        .iter()
-        .rfind(|op| !harmless.contains(&op.request.as_str()));
+    let intervenes = |op: &HistoryEntry| !harmless.contains(&op.request.as_str());
+    let latest = node
+        .records()
+        .latest_history(|latest| latest.iter().any(intervenes));
+    let last = latest.unwrap_or_default().into_iter().rfind(intervenes);
     last.map_or_else(String::new, |op| format!("{} {}", op.request, op.began))
 }
 
