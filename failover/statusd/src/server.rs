@@ -293,9 +293,12 @@ fn health(feed: &FeedState, name: &str, what: &str) -> Response<Body> {
         .facts
         .as_ref()
         .and_then(|facts| facts.mount.store.as_ref());
+    let is_isolated = store.agent.as_ref().is_some_and(|agent| agent.isolated);
     let is = stale.is_none()
         && view.is_some_and(|view| match what {
-            "serving" => view.serves && !mounted.is_some_and(|store| store.read_only),
+            "serving" => {
+                view.serves && !is_isolated && !mounted.is_some_and(|store| store.read_only)
+            }
             _ => view.could_serve(),
         });
     let status = if is {

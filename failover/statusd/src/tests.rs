@@ -958,6 +958,19 @@ fn stale_snapshot_gives_up_0_in_metrics_and_503_in_the_api() {
 }
 
 #[test]
+fn a_store_whose_containers_are_off_the_network_is_not_serving() {
+    for (is_isolated, status) in [(false, 200), (true, 503)] {
+        let mut snapshot = state("serves-alone");
+        snapshot.stores[0].agent.get_or_insert_default().isolated = is_isolated;
+        let server = Server::new(tokio::sync::watch::channel(feed(&snapshot)).1, Vec::new());
+        let request = hyper::Request::get("/resource/r0/serving")
+            .body(())
+            .unwrap();
+        assert_eq!(server.answer(&request).status(), status);
+    }
+}
+
+#[test]
 fn scrape_target_from_the_manual_gets_200() {
     let page = include_str!("../../../docs/operations/monitoring.md");
     let between = |begin, end| page.split_once(begin).unwrap().1.split(end).next().unwrap();

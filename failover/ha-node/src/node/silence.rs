@@ -6,6 +6,7 @@
 
 mod find;
 mod isolation;
+mod mounted;
 mod resident;
 mod timer;
 

@@ -74,11 +74,16 @@ impl EtcdEngine {
         };
         service.deadlines.isolate = isolate_at;
         self.is_isolated = isolate_at.is_some_and(|at| now >= at);
-        service.status.isolated = self.is_isolated;
+        let [isolation_is_enforced, _] = service.isolation_and_kill_are_enforced();
+        service.status.isolated = self.is_isolated && isolation_is_enforced;
         let service_keeps_running =
             self.phase == ServicePhase::Running && self.stop_urgency == StopUrgency::None;
         if self.is_isolated && service_keeps_running && !stays_isolated_without_record {
-            let status_text = "neither the peer nor etcd answers, so the containers are off the network until one does";
+            let status_text = if isolation_is_enforced {
+                "neither the peer nor etcd answers, so the containers are off the network until one does"
+            } else {
+                "neither the peer nor etcd answers, so the containers must leave the network"
+            };
             service.status.set_state(AgentState::Waiting, status_text);
         }
         let timeout = watchdog_timeout(&self.timing);

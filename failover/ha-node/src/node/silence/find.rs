@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use bounded_read::Limit;
-use node_ops::mounts::{self, Mount};
+use node_ops::mounts::{self, DeviceNumber};
 
+use super::mounted::{self, Mounted};
 use crate::node::cgroup::{PAYLOAD, payload};
 use ha_core::placement::Resource;
 
@@ -41,15 +43,15 @@ pub(super) fn is_running(pid: u32) -> bool {
 pub(super) enum Search {
     /// By root file system, which finds the usual containers from the kernel's tables alone.
     Roots,
-    /// Also by the lxcpath of the monitor. Resolving that path can wait for a disk.
+    /// Also by the lxcpath of the monitor, and by the upper directory of an overlay. Both can wait for a disk.
     Monitors,
 }
 
 pub(super) fn containers(resource: &Resource, search: Search) -> io::Result<Vec<Container>> {
-    let table = mounts::table().map_err(io::Error::other)?;
+    let table = mounted::table_of(std::process::id())?;
     let store = store(&table, &resource.mount);
     let mut paths = vec![resource.mount.as_path(), &resource.lxcpath];
-    paths.extend(store.map(|store| store.mount_point.as_path()));
+    paths.extend(store.map(|store| store.point.as_path()));
     let all = processes()?;
     let own = all
         .get(&std::process::id())
@@ -66,9 +68,15 @@ pub(super) fn containers(resource: &Resource, search: Search) -> io::Result<Vec<
         if !enters || process.mounts == own.mounts || taken.contains(&pid) {
             continue;
         }
-        let by_monitor =
-            || search == Search::Monitors && is_monitor_in(process.parent, resource, &paths);
-        if !has_root_in(pid, store, &paths) && !by_monitor() {
+        let mut roots = mounted::table_of(pid).unwrap_or_default();
+        roots.retain(|mount| mount.point == Path::new("/"));
+        let is_in_store = |root: &Mounted| store.is_some_and(|store| store.device == root.device);
+        let is_overlay = |root: &Mounted| root.fs_type == "overlay";
+        let belongs_to_store = roots.iter().any(is_in_store)
+            || (search == Search::Monitors
+                && (is_monitor_in(process.parent, resource, &paths)
+                    || (roots.iter().any(is_overlay) && overlay_writes_to(pid, &paths))));
+        if !belongs_to_store {
             continue;
         }
         let processes = members(&all, process, own);
@@ -82,9 +90,7 @@ pub(super) fn containers(resource: &Resource, search: Search) -> io::Result<Vec<
             processes,
             networks: Vec::new(),
             shares_network: false,
-            cgroup: cgroups
-                .zip(cgroup)
-                .map(|(root, c)| root.mount_point.join(c)),
+            cgroup: cgroups.zip(cgroup).map(|(root, c)| root.point.join(c)),
         });
     }
 
@@ -94,12 +100,10 @@ pub(super) fn containers(resource: &Resource, search: Search) -> io::Result<Vec<
         .filter(|(pid, p)| !taken.contains(pid) && (p.pids != own.pids || **pid == 1));
     let mut seen: BTreeSet<_> = others.map(|(_, process)| &process.network).collect();
     seen.insert(&own.network);
-    seen.extend(
-        table
-            .iter()
-            .filter(|m| m.fs_type == "nsfs")
-            .map(|m| &m.root),
-    );
+    let named = table.iter().filter(|mount| mount.fs_type == "nsfs");
+    let named = named.filter_map(|mount| Some(fs::metadata(&mount.point).ok()?.ino()));
+    let named = Vec::from_iter(named.map(|inode| PathBuf::from(format!("net:[{inode}]"))));
+    seen.extend(&named);
     let foreign = seen.clone();
     for container in &mut found {
         let processes = || container.processes.iter().filter_map(|pid| all.get(pid));
@@ -204,25 +208,29 @@ fn members(all: &BTreeMap<u32, Process>, first: &Process, own: &Process) -> BTre
 }
 
 /// The DRBD device that is mounted at `point`. Any other file system there is not the store.
-fn store<'a>(table: &'a [Mount], point: &Path) -> Option<&'a Mount> {
-    let is_drbd = |mount: &Mount| {
-        mount.source.as_bytes().starts_with(b"/dev/drbd")
-            || mount.source_device().is_some_and(|d| d.major == DRBD_MAJOR)
+fn store<'a>(table: &'a [Mounted], point: &Path) -> Option<&'a Mounted> {
+    let is_drbd = |device: &Path| {
+        let number = || fs::metadata(device).map(|it| DeviceNumber::from_raw(it.rdev()));
+        device.as_os_str().as_bytes().starts_with(b"/dev/drbd")
+            || (device.is_absolute() && number().is_ok_and(|it| it.major == DRBD_MAJOR))
     };
-    let at = |point: &Path| table.iter().find(|m| m.mount_point == point && is_drbd(m));
+    let at = |point: &Path| {
+        table
+            .iter()
+            .find(|m| m.point == point && is_drbd(&m.device))
+    };
     // Resolving a symbolic link may read the system disk, so it comes last.
     at(point).or_else(|| at(&fs::canonicalize(point).ok()?))
 }
 
-/// Whether the root file system of a process is in the store, or is an overlay that writes to it.
-fn has_root_in(pid: u32, store: Option<&Mount>, paths: &[&Path]) -> bool {
+/// Whether the root file system of a process is an overlay whose upper directory is below one of `paths`.
+fn overlay_writes_to(pid: u32, paths: &[&Path]) -> bool {
     let table = mounts::table_of(pid).unwrap_or_default();
     let mut roots = table.iter().filter(|m| m.mount_point == Path::new("/"));
     roots.any(|root| {
         let mut options = root.super_options.as_bytes().split(|&b| b == b',');
         let upper = options.find_map(|option| option.strip_prefix(b"upperdir="));
-        store.is_some_and(|store| store.superblock == root.superblock)
-            || upper.is_some_and(|upper| is_below(upper, paths))
+        upper.is_some_and(|upper| is_below(upper, paths))
     })
 }
 

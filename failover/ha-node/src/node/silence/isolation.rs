@@ -18,7 +18,11 @@ use ha_core::placement::Resource;
 ///
 /// Root.
 pub fn isolate(resource: &Resource) -> Result<()> {
-    for container in running(resource)? {
+    for container in running(resource, Search::Roots)? {
+        // The second search may block, so it must not delay these. It reports their failures.
+        let _ = each_link(&container, links::block_sending);
+    }
+    for container in running(resource, Search::Monitors)? {
         if container.shares_network {
             let why = format!("container {} shares its network", container.name);
             return Err(Error::new(ErrorKind::Observe, why));
@@ -40,7 +44,7 @@ pub fn isolate(resource: &Resource) -> Result<()> {
 /// Root.
 pub fn reconnect(resource: &Resource) -> Result<bool> {
     let (mut any, mut result) = (false, Ok(()));
-    for container in running(resource)? {
+    for container in running(resource, Search::Monitors)? {
         match each_link(&container, links::unblock_sending) {
             Ok(outcomes) if outcomes.contains(&node_ops::Outcome::Done) => {
                 any = true;
@@ -62,8 +66,8 @@ fn announce(resource: &Resource, name: &str) {
         .spawn(work);
 }
 
-fn running(resource: &Resource) -> Result<Vec<Container>> {
-    find::containers(resource, Search::Monitors)
+fn running(resource: &Resource, search: Search) -> Result<Vec<Container>> {
+    find::containers(resource, search)
         .map_err(|e| Error::new(ErrorKind::Observe, format!("cannot read /proc: {e}")))
 }
 
