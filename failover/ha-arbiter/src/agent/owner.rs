@@ -191,7 +191,11 @@ impl Agent {
         let current_nodes = last_record.record.current;
         // DRBD continues without a failed disk, or a node that has shut down cleanly, and does not
         // call the fence-peer handler. So the agent must record those changes.
-        if drbd.clean != current_nodes {
+        // If the handler has removed a peer, the record is written once more. Only this agent's own
+        // swap proves that no older request can add that peer again, which rule 5 needs.
+        let counts_removed_peer = self.config.notices_loss.is_some()
+            && !self.possibly_current_peers.is_within(current_nodes);
+        if drbd.clean != current_nodes || counts_removed_peer {
             let swap = last_record.swap_to_set_current(drbd.clean)?;
             let request = if drbd.clean.is_within(current_nodes) {
                 Request::MarkOutdated(swap)

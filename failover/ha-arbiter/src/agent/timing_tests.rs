@@ -156,3 +156,21 @@ fn diskless_owner_hands_the_record_over_to_its_peer() {
     assert_eq!(run.next_action(), None);
     assert_eq!(run.engine.record.unwrap().owner, PEER);
 }
+
+#[test]
+fn owner_outlasts_etcd_after_the_fence_peer_handler_has_outdated_its_peer() {
+    let mut run = Simulation::already_serving(ME);
+    Arc::make_mut(&mut run.agent.config).notices_loss = Some(Duration::from_secs(4));
+    (run.drbd.connected, run.drbd.clean) = (Nodes::only(PEER), BOTH);
+    assert_eq!(run.next_action(), None);
+
+    let record = run.agent.last_record.unwrap();
+    let swap = record.swap_to_outdate(ME, Nodes::only(PEER)).unwrap();
+    let _ = Request::MarkOutdated(swap).put_to(&mut run.engine);
+    // The peer has reconnected, and is resynced.
+    run.drbd.clean = Nodes::only(ME);
+    assert_eq!(run.next_action(), None);
+
+    (run.drbd.connected, run.response_time) = (Nodes::NONE, LEASE);
+    assert_eq!(run.next_action(), None);
+}
