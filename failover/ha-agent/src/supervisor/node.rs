@@ -3,6 +3,7 @@
 mod fencing;
 mod jobs;
 mod networks;
+mod outages;
 mod start_slots;
 
 use std::collections::{BTreeMap, BTreeSet};

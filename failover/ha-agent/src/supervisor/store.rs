@@ -8,6 +8,7 @@
 //! The watchdog's deadline is lifted for an eviction only after the eviction has succeeded. Until
 //! then, a reset may be the only way to keep this node from answering beside its successor.
 
+mod disk_probes;
 mod failback;
 mod handshake;
 mod health;

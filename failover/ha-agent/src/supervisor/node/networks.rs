@@ -1,17 +1,15 @@
-//! Probes each client network once for all stores. A change of a network's state counts only after
-//! it has lasted for [`NETWORK_SETTLE_TIME`], so that a brief outage moves no store.
+//! Probes each client network once for all stores. [`Outages`] decides when a fault counts, so that
+//! a brief one moves no store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ha_failover::placement::ClientNetwork;
 
+use super::outages::{Outages, Verdict};
 use crate::host::{Job, JobResult, Output};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-
-/// How long a network must stay down, or up again, before the change counts.
-const NETWORK_SETTLE_TIME: Duration = Duration::from_secs(10);
 
 /// How long a probe result is valid. After that, the network's state is unknown.
 const MAX_PROBE_AGE: Duration = Duration::from_secs(8);
@@ -21,9 +19,9 @@ pub(crate) struct NetworkProbes(BTreeMap<ClientNetwork, ProbedNetwork>);
 
 #[derive(Default)]
 struct ProbedNetwork {
-    fault: Option<String>,
-    /// When the network's current state, up or down, will have lasted for [`NETWORK_SETTLE_TIME`].
-    stable_at: Duration,
+    /// The last fault that a probe has found, which may have ended since.
+    last_fault: String,
+    outages: Outages,
     result_expires_at: Duration,
     next_probe_at: Duration,
     /// When the running probe began.
@@ -34,8 +32,7 @@ struct ProbedNetwork {
     probe_wanted_after: Option<Duration>,
 }
 
-/// The interfaces of a store's client networks, sorted by whether they have been up or down for at
-/// least [`NETWORK_SETTLE_TIME`].
+/// The interfaces of a store's client networks, sorted by their [`Verdict`].
 #[derive(Debug, Default)]
 pub(crate) struct NetworkStates {
     pub(crate) up_interfaces: BTreeSet<String>,
@@ -132,14 +129,17 @@ impl NetworkProbes {
         let Ok(Output::Network(fault)) = result else {
             return store_awaits_probe;
         };
-        if fault.is_some() != state.fault.is_some() {
-            state.stable_at = now + NETWORK_SETTLE_TIME;
+        if fault.is_some() != state.outages.is_down() {
             match &fault {
                 Some(fault) => tracing::warn!("{fault}"),
                 None => tracing::info!("the client network on {} is back", network.interface),
             }
         }
-        (state.fault, state.result_expires_at) = (fault, now + MAX_PROBE_AGE);
+        state.outages.note_probe(now, fault.is_some());
+        state.result_expires_at = now + MAX_PROBE_AGE;
+        if let Some(fault) = fault {
+            state.last_fault = fault;
+        }
         store_awaits_probe
     }
 
@@ -150,30 +150,30 @@ impl NetworkProbes {
         now: Duration,
         networks: &[ClientNetwork],
     ) -> Option<&str> {
-        let states = networks.iter().filter_map(|network| self.0.get(network));
-        states
-            .filter(|state| now < state.result_expires_at)
-            .find_map(|state| state.fault.as_deref())
+        let mut states = networks.iter().filter_map(|network| self.0.get(network));
+        let down = states.find(|state| now < state.result_expires_at && state.outages.is_down());
+        down.map(|state| state.last_fault.as_str())
     }
 
-    /// The first fault among `networks` that has lasted for at least [`NETWORK_SETTLE_TIME`].
+    /// The fault of the first of `networks` that has [failed](Verdict::Failed).
     pub(crate) fn persistent_network_fault(
         &self,
         now: Duration,
         networks: &[ClientNetwork],
     ) -> Option<&str> {
-        networks
-            .iter()
-            .find_map(|network| self.stable_state(now, network)?.fault.as_deref())
+        let has_failed =
+            |network: &&ClientNetwork| self.verdict(now, network) == Some(Verdict::Failed);
+        Some(
+            self.0
+                .get(networks.iter().find(has_failed)?)?
+                .last_fault
+                .as_str(),
+        )
     }
 
-    /// Whether all `networks` are known to work, and none has recovered within
-    /// [`NETWORK_SETTLE_TIME`].
+    /// Whether all `networks` are known to [work](Verdict::Works).
     pub(crate) fn all_networks_up(&self, now: Duration, networks: &[ClientNetwork]) -> bool {
-        networks.iter().all(|network| {
-            self.stable_state(now, network)
-                .is_some_and(|state| state.fault.is_none())
-        })
+        (networks.iter()).all(|network| self.verdict(now, network) == Some(Verdict::Works))
     }
 
     /// Sorts the interfaces of `networks` into up and down. A network whose state is unknown or has
@@ -183,24 +183,24 @@ impl NetworkProbes {
         now: Duration,
         networks: &[ClientNetwork],
     ) -> NetworkStates {
-        let interfaces_with_fault = |has_fault| {
-            let matching_networks = networks.iter().filter(|network| {
-                self.stable_state(now, network)
-                    .is_some_and(|state| state.fault.is_some() == has_fault)
-            });
+        let interfaces_with = |verdict| {
+            let matching_networks =
+                (networks.iter()).filter(|network| self.verdict(now, network) == Some(verdict));
             BTreeSet::from_iter(matching_networks.map(|network| network.interface.clone()))
         };
-        let down_interfaces = interfaces_with_fault(true);
+        let down_interfaces = interfaces_with(Verdict::Failed);
         NetworkStates {
-            up_interfaces: &interfaces_with_fault(false) - &down_interfaces,
+            up_interfaces: &interfaces_with(Verdict::Works) - &down_interfaces,
             down_interfaces,
         }
     }
 
-    fn stable_state(&self, now: Duration, network: &ClientNetwork) -> Option<&ProbedNetwork> {
-        self.0
-            .get(network)
-            .filter(|state| (state.stable_at..state.result_expires_at).contains(&now))
+    fn verdict(&self, now: Duration, network: &ClientNetwork) -> Option<Verdict> {
+        let state = self.0.get(network)?;
+        state
+            .outages
+            .verdict(now)
+            .filter(|_| now < state.result_expires_at)
     }
 }
 

@@ -11,14 +11,12 @@ use ha_failover::Trouble;
 use ha_failover::facts::Disk;
 use tracing::{debug, warn};
 
+use super::disk_probes::DiskProbes;
 use super::restart::ContainerRestarts;
 use crate::host::{JobResult, Operation, Output, ProbeFailures, StorageFault, StoreJob};
 use crate::supervisor::engine::Engine;
 use crate::supervisor::node::{Context, next_multiple};
 use crate::supervisor::service::{Cause, CauseKind, Service};
-
-/// How many disk probes in a row must fail before the disk is detached.
-const FAILED_PROBES_BEFORE_DETACH: u32 = 2;
 
 /// How much longer a standby waits before it detaches its disk. If the disks of both nodes hang,
 /// the active node detaches first and the standby keeps its disk.
@@ -47,10 +45,7 @@ pub(super) struct HealthMonitor {
     pub(super) has_fresh_container_probe: bool,
     container_fault: Option<Cause>,
     storage_fault: Option<(StorageFault, String)>,
-    /// How many disk probes in a row have failed.
-    failed_disk_probes: u32,
-    first_disk_failure_at: Duration,
-    last_disk_failure_at: Duration,
+    disk_probes: DiskProbes,
     detach_is_running: bool,
 }
 
@@ -65,9 +60,7 @@ impl HealthMonitor {
             has_fresh_container_probe: false,
             container_fault: None,
             storage_fault: None,
-            failed_disk_probes: 0,
-            first_disk_failure_at: Duration::ZERO,
-            last_disk_failure_at: Duration::ZERO,
+            disk_probes: DiskProbes::default(),
             detach_is_running: false,
         }
     }
@@ -135,7 +128,7 @@ impl HealthMonitor {
     /// standbys too, because a hung disk there stalls the active node's writes.
     pub(super) fn watch_storage(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         if service.drbd.is_none() || lacks_disk(service) {
-            (self.failed_disk_probes, service.disk_fault) = (0, None);
+            (self.disk_probes, service.disk_fault) = (DiskProbes::default(), None);
             // Without a local disk a standby has nothing to probe. A Primary goes on probing,
             // because a file system that runs on a peer's disk can still become read-only.
             if !service.is_primary {
@@ -149,10 +142,7 @@ impl HealthMonitor {
         if !service.is_primary {
             time_before_detach = time_before_detach.saturating_add(STANDBY_DETACH_DELAY);
         }
-        if self.failed_disk_probes >= FAILED_PROBES_BEFORE_DETACH
-            && self.last_disk_failure_at - self.first_disk_failure_at >= time_before_detach
-            && !self.detach_is_running
-        {
+        if self.disk_probes.has_failed_for(time_before_detach) && !self.detach_is_running {
             self.detach_local_disk(service, cx);
         }
         if self.storage_probe.due_at.is_zero() {
@@ -171,8 +161,8 @@ impl HealthMonitor {
         let has_other_replica = (service.drbd.iter().flat_map(|drbd| drbd.copies()))
             .any(|(_, peer)| peer.connected() && peer.all_disks(Disk::UpToDate));
         if has_other_replica {
-            (self.failed_disk_probes, self.detach_is_running) =
-                (FAILED_PROBES_BEFORE_DETACH - 1, true);
+            self.disk_probes.await_next_failure();
+            self.detach_is_running = true;
             service.submit(cx, StoreJob::Detach);
         }
     }
@@ -194,20 +184,14 @@ impl HealthMonitor {
             warn!(resource = %service.name, "{why}");
             service.schedule.request_reading();
         }
-        match fault {
-            Some((StorageFault::DiskHung | StorageFault::DiskFailed, _)) => {
-                if self.failed_disk_probes == 0 {
-                    self.first_disk_failure_at = now;
-                }
-                (self.failed_disk_probes, self.last_disk_failure_at) =
-                    (self.failed_disk_probes + 1, now);
-                self.storage_probe.due_at = now + Duration::from_secs(1);
-            }
-            _ => self.failed_disk_probes = 0,
+        self.disk_probes
+            .note(now, fault.as_ref().map(|(kind, _)| *kind));
+        if self.disk_probes.last_probe_failed() {
+            self.storage_probe.due_at = now + Duration::from_secs(1);
         }
         service.disk_fault = fault
             .as_ref()
-            .filter(|_| self.failed_disk_probes > 0)
+            .filter(|_| self.disk_probes.last_probe_failed())
             .map(|(_, why)| why.clone());
         self.storage_fault = fault;
     }
@@ -331,7 +315,7 @@ impl HealthMonitor {
         if failures.is_empty() {
             (self.container_fault, service.last_operation_hung) = (None, false);
             service.clear_stuck();
-        } else if self.failed_disk_probes > 0 {
+        } else if self.disk_probes.last_probe_failed() {
             // Restart no container while the local disk fails its probes, because the restart would
             // hang on that disk too.
             return;
