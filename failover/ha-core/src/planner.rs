@@ -129,7 +129,8 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
             Request::Restart {
                 container,
                 if_ended,
-            } => planner.plan_container_restart(container, *if_ended),
+                together_with,
+            } => planner.plan_container_restart(container, together_with, *if_ended),
             Request::Handover {
                 peer_placement,
                 power,

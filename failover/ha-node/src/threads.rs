@@ -2,12 +2,17 @@
 //!
 //! Work never waits for a thread. Without a `Reuse` no thread stays behind, so the caller can fork.
 
-use std::collections::VecDeque;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, mpsc};
+use std::time::Duration;
 use std::{io, thread};
 
 /// Further threads exit when their work is done.
 const MAX_IDLE: usize = 24;
+
+/// After this time without a result, [`overlapping`] doubles its threads.
+const OVERLAP_DELAY: Duration = Duration::from_millis(100);
 
 static POOL: Pool = Pool::new();
 
@@ -61,6 +66,42 @@ pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()>
 pub fn spawn_dedicated(name: &str, work: impl FnOnce() + Send + 'static) {
     let thread = thread::Builder::new().name(name.into());
     thread.spawn(work).expect("cannot start a thread");
+}
+
+/// Applies `work` to each item, and returns the results in order. Quick items share one thread, and slow ones hold no
+/// other up.
+pub fn overlapping<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    if items.len() < 2 {
+        return items.iter().map(work).collect();
+    }
+    let (next, (sender, results)) = (AtomicUsize::new(0), mpsc::channel());
+    let take_items = || {
+        loop {
+            let at = next.fetch_add(1, Ordering::Relaxed);
+            let Some(item) = items.get(at) else { break };
+            let _ = sender.send((at, work(item)));
+        }
+    };
+    let waiting = || items.len().saturating_sub(next.load(Ordering::Relaxed));
+    let mut done = BTreeMap::new();
+    thread::scope(|scope| {
+        let mut threads = 0;
+        while waiting() > 0 {
+            for _ in 0..threads.clamp(1, waiting().max(1)) {
+                match thread::Builder::new().spawn_scoped(scope, take_items) {
+                    Ok(_) => threads += 1,
+                    Err(_) => take_items(),
+                }
+            }
+            while waiting() > 0
+                && let Ok((at, result)) = results.recv_timeout(OVERLAP_DELAY)
+            {
+                done.insert(at, result);
+            }
+        }
+    });
+    done.extend(results.try_iter());
+    done.into_values().collect()
 }
 
 impl Pool {
@@ -128,6 +169,16 @@ mod tests {
     use std::sync::{Arc, Barrier, mpsc};
 
     use super::*;
+
+    #[test]
+    fn items_that_wait_for_each_other_overlap_and_keep_their_order() {
+        let (items, all_begun) = (Vec::from_iter(0..9), Barrier::new(9));
+        let wait_for_all = |item: &i32| {
+            all_begun.wait();
+            *item
+        };
+        assert_eq!(overlapping(&items, wait_for_all), items);
+    }
 
     #[test]
     fn threads_are_reused_and_blocked_work_delays_no_other() {

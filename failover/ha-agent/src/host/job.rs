@@ -120,7 +120,7 @@ pub(crate) enum Operation {
     Stop,
     /// Stops without undo. Takes the resource down if its writes are suspended for fencing.
     ForceStop,
-    Restart(String),
+    Restart(Vec<String>),
     /// Runs both halves of a quorum store's switchover to this node.
     Switch(String),
     /// Reads the operation journal: [`Output::Interrupted`].

@@ -14,7 +14,10 @@ impl Operation {
             Self::Stop => Request::Stop,
             Self::ForceStop => Attestation::new("failover-agent: a peer may be active")
                 .map_or(Request::Stop, Request::stop_failing_writes),
-            Self::Restart(container) => Request::restart(container),
+            Self::Restart(containers) => {
+                let (first, others) = containers.split_first()?;
+                Request::restart_together(first, others)
+            }
             Self::Start {
                 epoch,
                 routine,
@@ -28,6 +31,13 @@ impl Operation {
                 Request::Takeover(takeover)
             }
         })
+    }
+
+    pub(crate) fn restarted_containers(&self) -> &[String] {
+        match self {
+            Self::Restart(containers) => containers,
+            _ => &[],
+        }
     }
 
     /// `None` if it has succeeded.

@@ -343,13 +343,11 @@ impl Service {
         }
         let job_id = self.submit(cx, StoreJob::Operate(operation.clone(), reason));
         // In a frozen file system a restart hangs before it reports any progress, so its job gets
-        // the container's stop time as its first deadline.
-        if let Operation::Restart(name) = &operation
-            && let Some(container) = self.resource.containers.iter().find(|c| c.name == *name)
-        {
-            cx.node
-                .jobs
-                .set_deadline(job_id, cx.now.saturating_add(container.stop_within()));
+        // the longest stop time of its containers as its first deadline.
+        let restarted = (self.resource.containers.iter())
+            .filter(|it| operation.restarted_containers().contains(&it.name));
+        if let Some(stop_time) = restarted.map(|it| it.stop_within()).max() {
+            (cx.node.jobs).set_deadline(job_id, cx.now.saturating_add(stop_time));
         }
         (self.running_operation, self.operation_is_cancelled) = (Some((job_id, operation)), false);
     }

@@ -31,8 +31,8 @@ use super::node::{Context, EtcdRequester, MAX_READING_INTERVAL, RETRY_DELAY, nex
 use super::quorum::QuorumEngine;
 use super::service::{CauseKind, Service};
 use crate::host::{
-    ClientId, Deadlines, EngineSetup, FailureKind, JobResult, Operation, StateFile, StopReason,
-    StoreJob, StoreReading, StoreSetup,
+    ClientId, Deadlines, EngineSetup, JobResult, Operation, StateFile, StopReason, StoreJob,
+    StoreReading, StoreSetup,
 };
 use handshake::BitmapExchangeWatch;
 use health::HealthMonitor;
@@ -345,15 +345,14 @@ impl Store {
         match job {
             StoreJob::Operate(operation, _) => {
                 match (&operation, &result) {
-                    (Operation::Restart(container), Ok(_)) => {
+                    (Operation::Restart(containers), Ok(_)) => {
                         self.health.restart_succeeded();
-                        service.status.ready.insert(container.clone(), true);
+                        let ready = containers.iter().map(|name| (name.clone(), true));
+                        service.status.ready.extend(ready);
                         service.clear_stuck();
                     }
-                    (Operation::Restart(container), Err(failure))
-                        if failure.kind == FailureKind::TimedOut =>
-                    {
-                        self.health.restart_timed_out(container, &failure.why);
+                    (Operation::Restart(containers), Err(failure)) => {
+                        self.health.restart_failed(containers, failure);
                     }
                     _ => {}
                 }

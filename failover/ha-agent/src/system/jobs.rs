@@ -9,8 +9,8 @@ use ha_failover::placement::ContainerSpec;
 use ha_failover::{
     EventKind, FenceEvidence, Node, Power, Resource, Trouble, agent, disarmed, preflight,
 };
-use ha_node::fence;
 use ha_node::node::probe::{self, StoreFault};
+use ha_node::{fence, threads};
 
 use super::catalog::{Catalog, Entry};
 use super::exits::Exits;
@@ -116,9 +116,7 @@ impl Runner {
             StoreJob::Operate(operation, reason) => {
                 return operations::run(entry, &operation, reason.as_deref(), guard, progress);
             }
-            StoreJob::ProbeContainers => {
-                return entry.with_node(|node| self.probe_containers(node, progress))?;
-            }
+            StoreJob::ProbeContainers => return self.probe_containers(entry, progress),
             StoreJob::ProbeStorage { has_disk } => return probe_storage(entry, has_disk),
             StoreJob::ReadFailedNodes => {
                 return Ok(Output::FailedNodes(failed_nodes::read(&resource.mount)));
@@ -175,40 +173,47 @@ impl Runner {
         Ok(Output::Done)
     }
 
-    fn probe_containers(&self, node: &Node, progress: &dyn Fn(Duration)) -> JobResult {
-        let mut failures = ProbeFailures::new();
-        let resource = node.resource();
-        for (index, container) in resource.containers.iter().enumerate() {
+    fn probe_containers(&self, entry: &Entry, progress: &(dyn Fn(Duration) + Sync)) -> JobResult {
+        let resource = &entry.resource;
+        let unknown =
+            (resource.containers.iter()).filter(|it| !self.is_known_healthy(resource, it));
+        let unknown = Vec::from_iter(unknown.map(|it| &it.name).enumerate());
+        let results = threads::overlapping(&unknown, |(index, name)| {
             if index % 8 == 7 {
                 progress(PROBE_TIMEOUT);
             }
-            if self.is_known_healthy(resource, container) {
-                continue;
-            }
-            // Before the health check, which would fail without the network and cause a restart.
-            self.exits.watch(resource, &container.name);
-            self.exits.reattach(resource, &container.name);
-            match node.trouble(&container.name, PROBE_TIMEOUT) {
-                Ok(Some(trouble)) => {
-                    if let Some(command) = foreign_command(node) {
-                        return Err(Failure::new(FailureKind::NotBegun, command));
-                    }
-                    failures.insert(container.name.clone(), trouble);
-                }
-                Ok(None) => {}
-                Err(e) => {
-                    tracing::debug!(resource = %resource.name, "cannot check {}: {}", container.name, e.chain())
-                }
-            }
+            entry.with_node(|node| self.check_container(node, name))?
+        });
+        let mut failures = ProbeFailures::new();
+        for ((_, name), result) in unknown.into_iter().zip(results) {
+            failures.extend(result?.map(|trouble| (name.clone(), trouble)));
         }
         let has_failed_check = failures.values().any(|trouble| *trouble != Trouble::Ended);
-        if has_failed_check && let Ok(Some(peer)) = node.stalling_peer(STALL_PERIOD) {
-            return Ok(Output::Stalled(peer));
+        Ok(entry.with_node(|node| {
+            if has_failed_check && let Ok(Some(peer)) = node.stalling_peer(STALL_PERIOD) {
+                return Output::Stalled(peer);
+            }
+            if failures.is_empty() {
+                self.check_quotas(node);
+            }
+            Output::Containers(failures)
+        })?)
+    }
+
+    /// Fails if a command may be the cause of the trouble.
+    fn check_container(&self, node: &Node, name: &str) -> Result<Option<Trouble>, Failure> {
+        let resource = node.resource();
+        // Before the health check, which would fail without the network and cause a restart.
+        self.exits.watch(resource, name);
+        self.exits.reattach(resource, name);
+        let trouble = node.trouble(name, PROBE_TIMEOUT).unwrap_or_else(|e| {
+            tracing::debug!(resource = %resource.name, "cannot check {name}: {}", e.chain());
+            None
+        });
+        match trouble.as_ref().and_then(|_| foreign_command(node)) {
+            Some(command) => Err(Failure::new(FailureKind::NotBegun, command)),
+            None => Ok(trouble),
         }
-        if failures.is_empty() {
-            self.check_quotas(node);
-        }
-        Ok(Output::Containers(failures))
     }
 }
 

@@ -48,11 +48,12 @@ pub(super) fn run(
     let mut reason = reason.map_or(agent::ROUTINE.to_owned(), |why| {
         format!("{}: {why}", agent::ROUTINE)
     });
-    if let Operation::Restart(container) = operation
-        && let Some(process) = ha_node::node::probe::oom_victim(container, OOM_MEMORY)
-    {
-        tracing::warn!(resource = %name, "container {container} ran out of memory, and the kernel killed {process}");
-        reason = format!("{reason}; it ran out of memory, and the kernel killed {process}");
+    for container in operation.restarted_containers() {
+        if let Some(process) = ha_node::node::probe::oom_victim(container, OOM_MEMORY) {
+            let cause = format!("{container} ran out of memory, and the kernel killed {process}");
+            tracing::warn!(resource = %name, "container {cause}");
+            reason = format!("{reason}; {cause}");
+        }
     }
     let cluster = entry
         .cluster

@@ -132,6 +132,9 @@ pub enum Request {
         /// Start the container only if it has exited, and skip its health check.
         #[serde(default)]
         if_ended: bool,
+        /// Further containers that the same plan restarts.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        together_with: Vec<String>,
     },
     /// After a split brain: this node's part of the resolution.
     #[doc(alias = "failover resolve-split-brain")]
@@ -496,9 +499,17 @@ impl Request {
     /// A [`Request::Restart`] of `container`.
     #[must_use]
     pub fn restart(container: &str) -> Self {
+        Self::restart_together(container, &[])
+    }
+
+    /// A [`Request::Restart`] of `container` and `others`, in parallel as far as their order allows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn restart_together(container: &str, others: &[String]) -> Self {
         Request::Restart {
             container: container.to_owned(),
             if_ended: false,
+            together_with: others.to_vec(),
         }
     }
 
@@ -509,6 +520,7 @@ impl Request {
         Request::Restart {
             container: container.to_owned(),
             if_ended: true,
+            together_with: Vec::new(),
         }
     }
 

@@ -16,14 +16,45 @@ use crate::model::plan::Irreversible;
 use crate::placement::{ContainerSpec, listed};
 
 impl<'a> Planner<'a> {
-    pub(super) fn plan_container_restart(&mut self, container: &str, only_if_ended: bool) {
+    pub(super) fn plan_container_restart(
+        &mut self,
+        first: &str,
+        others: &[String],
+        only_if_ended: bool,
+    ) {
+        let mut names = Vec::from_iter(others.iter().map(String::as_str).chain([first]));
+        names.retain(|name| self.prepare_restart(name, only_if_ended));
+        let resource = self.resource;
+        let specs = (resource.containers.iter()).filter(|it| names.contains(&it.name.as_str()));
+        let is_joint = names.len() > 1;
+        for spec in specs.clone().rev() {
+            let first_step = self.steps.len();
+            self.add_container_stop(spec);
+            self.order_steps_from(first_step, resource.stops_after(spec).filter(|_| is_joint));
+        }
+        for spec in specs {
+            let first_step = self.steps.len();
+            self.add_container_start(spec, !only_if_ended);
+            self.order_steps_from(first_step, resource.starts_after(spec).filter(|_| is_joint));
+        }
+    }
+
+    /// Makes the steps from `first_step` on wait only for those of the containers `waits_for`.
+    fn order_steps_from(&mut self, first_step: usize, waits_for: Option<Vec<String>>) {
+        for step in self.steps.iter_mut().skip(first_step) {
+            step.waits_for.clone_from(&waits_for);
+        }
+    }
+
+    /// Checks a container, and returns whether it is to be restarted.
+    fn prepare_restart(&mut self, container: &str, only_if_ended: bool) -> bool {
         let Some(spec) = self.require_container_on_active_node(container) else {
-            return;
+            return false;
         };
         if only_if_ended
             && (self.container_is_running(container) || self.is_kept_stopped(container))
         {
-            return;
+            return false;
         }
         if self.is_kept_stopped(container) {
             self.add_error(
@@ -49,8 +80,7 @@ impl<'a> Planner<'a> {
                 },
             );
         }
-        self.add_container_stop(spec);
-        self.add_container_start(spec, !only_if_ended);
+        true
     }
 
     pub(super) fn plan_container_stop(&mut self, container: &str) {

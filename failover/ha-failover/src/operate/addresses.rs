@@ -12,19 +12,38 @@ use ha_node::node::containers::AddressUsers;
 use super::peer_checks::peer_facts;
 use crate::control::cluster::Cluster;
 
-/// The conflicts of the container that `request` starts.
+/// The conflicts of the containers that `request` starts.
 pub(super) fn addresses_in_use(
     cluster: &Cluster,
     node: &Node,
     facts: &Facts,
     request: &Request,
 ) -> Vec<Finding> {
-    let (Request::StartContainer { container, .. }
-    | Request::Restart { container, .. }
-    | Request::Rollback { container, .. }) = request
-    else {
-        return Vec::new();
+    let (container, others) = match request {
+        Request::Restart {
+            container,
+            together_with,
+            ..
+        } => (container, &together_with[..]),
+        Request::StartContainer { container, .. } | Request::Rollback { container, .. } => {
+            (container, &[][..])
+        }
+        _ => return Vec::new(),
     };
+    let conflicts_of = |container| conflicts_at_start(cluster, node, facts, request, container);
+    std::iter::once(container)
+        .chain(others)
+        .flat_map(conflicts_of)
+        .collect()
+}
+
+fn conflicts_at_start(
+    cluster: &Cluster,
+    node: &Node,
+    facts: &Facts,
+    request: &Request,
+    container: &String,
+) -> Vec<Finding> {
     let Some(own) = facts.containers.get(container) else {
         return Vec::new();
     };

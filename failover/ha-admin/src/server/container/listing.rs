@@ -5,6 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 use ha_failover::facts::{ContainerFacts, ContainerState};
 use ha_failover::{Result, agent};
 use ha_node::node::ContainerUsage;
+use ha_node::threads;
 
 use super::limits::update_figures;
 use crate::base::error::failed;
@@ -16,10 +17,8 @@ const SAMPLE: Duration = Duration::from_millis(500);
 const HEALTH_CHECK: Duration = Duration::from_secs(5);
 
 pub(crate) fn list(local: &Local, resource: &str) -> Result<Vec<ListedContainer>> {
-    let (node, facts) = (
-        local.cluster()?.node(resource)?,
-        local.facts(resource, None)?,
-    );
+    let cluster = local.cluster()?;
+    let (node, facts) = (cluster.node(resource)?, local.facts(resource, None)?);
     if facts
         .drbd
         .as_ref()
@@ -35,9 +34,29 @@ pub(crate) fn list(local: &Local, resource: &str) -> Result<Vec<ListedContainer>
     update_figures(placed);
     std::thread::sleep(SAMPLE.saturating_sub(began.elapsed()));
     let (mut usages, elapsed) = (read_usage(), began.elapsed());
-    let checked = agent::status(resource)
+    let mut healthy = agent::status(resource)
         .map(|status| status.ready)
         .unwrap_or_default();
+    let is_running = |name: &String| {
+        facts
+            .containers
+            .get(name)
+            .is_some_and(ContainerFacts::running)
+    };
+    let checked =
+        (placed.containers.iter()).filter(|it| it.ready.is_some() && is_running(&it.name));
+    let mut checked = Vec::from_iter(checked.map(|it| &it.name));
+    healthy.retain(|name, _| checked.contains(&name));
+    checked.retain(|name| !healthy.contains_key(*name));
+    let check = |name: &&String| {
+        let trouble = cluster
+            .node(resource)
+            .ok()?
+            .trouble(name, HEALTH_CHECK)
+            .ok()?;
+        Some(((*name).clone(), trouble.is_none()))
+    };
+    healthy.extend(threads::overlapping(&checked, check).into_iter().flatten());
     let now = SystemTime::UNIX_EPOCH
         .elapsed()
         .unwrap_or_default()
@@ -50,9 +69,6 @@ pub(crate) fn list(local: &Local, resource: &str) -> Result<Vec<ListedContainer>
         earlier
             .get(name)
             .inspect(|earlier| usage.follow(earlier, elapsed));
-        let is_checked = spec.is_some_and(|it| it.ready.is_some())
-            && container.is_some_and(ContainerFacts::running);
-        let check = || Some(node.trouble(name, HEALTH_CHECK).ok()?.is_none());
         let backups = stored.iter().filter(|it| it.container == *name);
         let backup = backups.max_by_key(|it| it.newest.as_ref().map(|it| it.taken));
         ListedContainer {
@@ -66,9 +82,7 @@ pub(crate) fn list(local: &Local, resource: &str) -> Result<Vec<ListedContainer>
             },
             unplaced: spec.is_none(),
             kept_stopped: container.is_some_and(|it| it.kept_stopped),
-            healthy: is_checked
-                .then(|| checked.get(name).copied().or_else(check))
-                .flatten(),
+            healthy: healthy.get(name).copied(),
             usage,
             backup: backup.map(|it| it.state),
             backup_age_s: backup.and_then(|it| {

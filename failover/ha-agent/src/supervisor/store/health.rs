@@ -13,7 +13,9 @@ use tracing::{debug, warn};
 
 use super::disk_probes::DiskProbes;
 use super::restart::ContainerRestarts;
-use crate::host::{JobResult, Operation, Output, ProbeFailures, StorageFault, StoreJob};
+use crate::host::{
+    Failure, FailureKind, JobResult, Operation, Output, ProbeFailures, StorageFault, StoreJob,
+};
 use crate::supervisor::engine::Engine;
 use crate::supervisor::node::{Context, next_multiple};
 use crate::supervisor::service::{Cause, CauseKind, Service};
@@ -84,9 +86,14 @@ impl HealthMonitor {
         self.container_probe.due_at = Duration::ZERO;
     }
 
-    pub(super) fn restart_timed_out(&mut self, container: &str, why: &str) {
-        let why = format!("container {container} cannot be restarted: {why}");
-        self.container_fault = Some(Cause::new(CauseKind::Stuck, why));
+    pub(super) fn restart_failed(&mut self, containers: &[String], failure: &Failure) {
+        if failure.kind == FailureKind::Refused {
+            self.restarts.separate(containers);
+        } else if failure.kind == FailureKind::TimedOut {
+            let names = containers.join(", ");
+            let why = format!("container {names} cannot be restarted: {}", failure.why);
+            self.container_fault = Some(Cause::new(CauseKind::Stuck, why));
+        }
     }
 
     /// The current fault of the store that only a move can repair, if there is one.
@@ -333,10 +340,14 @@ impl HealthMonitor {
             self.container_fault
                 .get_or_insert(Cause::new(CauseKind::Container, why));
         }
-        if let Some((container, why)) = recovery.container_to_restart {
+        let (mut containers, mut reasons) = (Vec::new(), Vec::new());
+        for (container, why) in recovery.containers_to_restart {
             warn!(resource = %service.name, "restarting container {container}: {why}");
-            let reason = format!("container {container}: {why}");
-            service.begin_operation(cx, Operation::Restart(container), Some(reason));
+            reasons.push(format!("container {container}: {why}"));
+            containers.push(container);
+        }
+        if !containers.is_empty() {
+            service.begin_operation(cx, Operation::Restart(containers), Some(reasons.join("; ")));
         }
     }
 

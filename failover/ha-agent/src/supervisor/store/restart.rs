@@ -1,6 +1,6 @@
 //! Applies the recovery policy to all containers of a store.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ha_core::model::recovery::{Attempts, Check, Policy};
@@ -15,8 +15,8 @@ const MAX_RETRY_WAIT_DOUBLINGS: u32 = 6;
 /// The recovery actions that follow from a probe of the containers.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct RecoveryActions {
-    /// The name of the container to restart, and the reason.
-    pub(super) container_to_restart: Option<(String, String)>,
+    /// The names of the containers to restart in one plan, with the reasons.
+    pub(super) containers_to_restart: Vec<(String, String)>,
     /// Why the store should move to another node, if a container has exhausted its restarts.
     pub(super) relocation_reason: Option<String>,
     /// The nodes on which containers have failed may be tried again.
@@ -26,6 +26,8 @@ pub(super) struct RecoveryActions {
 #[derive(Default)]
 pub(super) struct ContainerRestarts {
     attempts_by_container: BTreeMap<String, Attempts>,
+    /// The containers that are restarted alone until they pass a probe.
+    separated: BTreeSet<String>,
     /// Whether all containers passed the last probe, and since when the probes have had that
     /// result.
     probe_verdict_since: Option<(bool, Duration)>,
@@ -40,6 +42,12 @@ impl ContainerRestarts {
         (self.attempts_by_container, self.probe_verdict_since) = Default::default();
     }
 
+    /// Notes that the restart of `containers` was refused. One obstacle refuses the whole plan, and
+    /// must not keep the others down.
+    pub(super) fn separate(&mut self, containers: &[String]) {
+        self.separated.extend(containers.iter().cloned());
+    }
+
     pub(super) fn choose_recovery_actions(
         &mut self,
         policy: &Policy,
@@ -50,6 +58,7 @@ impl ContainerRestarts {
         let mut recovery = RecoveryActions::default();
         for name in resource.containers.iter().map(|container| &container.name) {
             let Some(trouble) = failures.get(name) else {
+                self.separated.remove(name);
                 if let Some(attempts) = self.attempts_by_container.get_mut(name) {
                     attempts.observe(policy, now, Check::Passed);
                 }
@@ -71,10 +80,15 @@ impl ContainerRestarts {
                 };
                 recovery.relocation_reason.get_or_insert_with(why);
             }
-            // Only one container is restarted at a time. The others wait for the next probe.
-            if policy_response.restart && recovery.container_to_restart.is_none() {
+            let is_joinable = |name: &String| !self.separated.contains(name);
+            let first_chosen = recovery.containers_to_restart.first();
+            if policy_response.restart
+                && first_chosen.is_none_or(|(first, _)| is_joinable(first) && is_joinable(name))
+            {
                 attempts.restart(policy, now);
-                recovery.container_to_restart = Some((name.clone(), trouble.to_string()));
+                recovery
+                    .containers_to_restart
+                    .push((name.clone(), trouble.to_string()));
             }
         }
         recovery.may_retry_failed_nodes =
@@ -138,15 +152,24 @@ mod tests {
     }
 
     #[test]
-    fn containers_are_restarted_one_at_a_time() {
-        let (mut restarts, both) = (ContainerRestarts::default(), exited(&["web", "db"]));
-        let mut next = || {
-            restarts
-                .choose_recovery_actions(&Policy::default(), &resource(), Duration::ZERO, &both)
-                .container_to_restart
-        };
-        let names = [next(), next(), next()].map(|restart| restart.map(|(name, _)| name));
-        assert_eq!(names, [Some("db".to_owned()), Some("web".to_owned()), None]);
+    fn containers_are_restarted_together_unless_that_was_refused() {
+        fn restarted_at(restarts: &mut ContainerRestarts, second: u64) -> Vec<String> {
+            let (now, both) = (Duration::from_secs(second), exited(&["web", "db"]));
+            let recovery =
+                restarts.choose_recovery_actions(&Policy::default(), &resource(), now, &both);
+            Vec::from_iter(
+                recovery
+                    .containers_to_restart
+                    .into_iter()
+                    .map(|(name, _)| name),
+            )
+        }
+        let mut restarts = ContainerRestarts::default();
+        let both = restarted_at(&mut restarts, 0);
+        assert_eq!(both, ["db", "web"]);
+        restarts.separate(&both);
+        assert_eq!(restarted_at(&mut restarts, 10), ["db"]);
+        assert_eq!(restarted_at(&mut restarts, 10), ["web"]);
     }
 
     #[test]

@@ -14,6 +14,11 @@ use ha_core::error::{Error, ErrorKind, Result, chain};
 use ha_core::human;
 use ha_core::placement::Ready;
 
+/// The shortest pause between the attempts of a check after a start, which is part of the downtime.
+const START_PAUSE: Duration = Duration::from_millis(20);
+/// The same for a periodic check. Many of those can fail at once, and must leave CPU time for the others.
+const PERIODIC_PAUSE: Duration = Duration::from_millis(250);
+
 /// Why a container is unhealthy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -53,7 +58,7 @@ impl Node {
                 .ensure_mounted()
                 .map(|()| Some(Trouble::Ended))
                 .map_err(unseen),
-            State::Running => match self.await_ready(name, deadline) {
+            State::Running => match self.repeat_check(name, deadline, PERIODIC_PAUSE) {
                 Err(f) if f.kind == FailureKind::Timeout => {
                     Ok(Some(match OpenShell::exists(&self.resource, name) {
                         true => Trouble::NotReadyWithShell(f.message),
@@ -88,6 +93,11 @@ impl Node {
     }
 
     pub(in crate::node) fn await_ready(&self, name: &str, deadline: Duration) -> Performed {
+        self.repeat_check(name, deadline, START_PAUSE)
+    }
+
+    /// Repeats the health check until it passes, with pauses of at least `short`.
+    fn repeat_check(&self, name: &str, deadline: Duration, short: Duration) -> Performed {
         let begun = Instant::now();
         let Some(ready) = self.spec(name)?.ready.clone() else {
             return Ok(Done::already());
@@ -96,7 +106,6 @@ impl Node {
         // A packet that is sent before the container's interface is up is lost, and would be repeated only after a
         // second.
         let mut patience = Duration::from_millis(50);
-        let short = Duration::from_millis(20);
         loop {
             let asked = Instant::now();
             let left = deadline.saturating_sub(begun.elapsed());
