@@ -82,6 +82,12 @@ impl<'a> Shell<'a> {
         ConsoleLog::of(self.resource, self.container)
     }
 
+    /// Makes this process's ssh session end a minute after its client has vanished, so that a dead client keeps no shell
+    /// open. [`run`](Self::run) does that itself. Call this before passing a shell on to another node.
+    pub fn watch_ssh_client() {
+        keepalive::probe_ssh_client();
+    }
+
     /// Runs `argv`, or a login shell if it is empty, as root with this process's standard streams. Meanwhile a failing
     /// health check does not restart the container.
     ///

@@ -335,7 +335,7 @@ pub(super) fn restore_path(
     // The helper's error arrives as text.
     let over_limit = std::io::Error::from(nix::errno::Errno::EDQUOT).to_string();
     ask(local, &request).map_err(|error| match error.chain().contains(&over_limit) {
-        true => error.remedy("free some space in the container, or raise its limit with `failover set-container --disk`"),
+        true => error.remedy("free some space in the container, or raise its disk limit with `failover set-container`"),
         false => error,
     })
 }

@@ -124,7 +124,7 @@ pub(super) fn inspect(
             &resource.mount,
             resource,
         ));
-        findings.extend(obstacles::overlapping_ids(&usage));
+        findings.extend(obstacles::in_id_map(&usage));
         findings.extend(obstacles::unreachable_paths(
             name,
             &lxcpath.join(name),

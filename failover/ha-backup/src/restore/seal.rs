@@ -87,7 +87,7 @@ pub(crate) fn seal(
         if used > limit {
             let raised = copy.make_room(home)? >> 20;
             let what = format!(
-                "its disk limit of {limit_mib} MiB: the copy takes {used_mib} MiB, so the limit is {raised} MiB now"
+                "only its disk limit of {limit_mib} MiB: the copy takes {used_mib} MiB, so the limit is {raised} MiB now"
             );
             lost.push(Loss::new(path, what));
         }

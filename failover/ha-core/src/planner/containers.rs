@@ -56,7 +56,9 @@ impl<'a> Planner<'a> {
         {
             return false;
         }
-        if self.is_kept_stopped(container) {
+        if let Some(refusal) = self.facts.retired_original(container) {
+            self.findings.push(refusal);
+        } else if self.is_kept_stopped(container) {
             self.add_error(
                 Code::ContainerState,
                 format!("container {container}"),
@@ -286,7 +288,10 @@ impl<'a> Planner<'a> {
                 Code::ContainerMissing,
                 format!("container {container}"),
                 format!("the placement of {} has no such container", resource.name),
-                format!("it has {}", listed(&placed_names)),
+                match placed_names.is_empty() {
+                    true => "it has none".to_owned(),
+                    false => format!("it has {}", listed(&placed_names)),
+                },
             );
         }
         spec.filter(|_| !self.report_if_container_frozen(container, false))

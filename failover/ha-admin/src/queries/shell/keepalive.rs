@@ -10,16 +10,16 @@ use bounded_read::Limit;
 use rustix::net::sockopt;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
-/// The connection ends after a minute without an answer, as it does for our own ssh client.
 const INTERVAL: Duration = Duration::from_secs(10);
-const PROBES: u32 = 5;
+/// How long probes or data may stay unacknowledged. Our own ssh client waits as long.
+const TIMEOUT_MS: u32 = 60_000;
 
 /// Has the kernel probe the client. It does nothing if this process does not descend from sshd.
 pub(super) fn probe_ssh_client() {
     for connection in descriptors_of_sshd().into_iter().flatten() {
         // Only a TCP socket has these options.
         let _ = sockopt::set_tcp_keepintvl(&connection, INTERVAL)
-            .and_then(|()| sockopt::set_tcp_keepcnt(&connection, PROBES))
+            .and_then(|()| sockopt::set_tcp_user_timeout(&connection, TIMEOUT_MS))
             .and_then(|()| sockopt::set_tcp_keepidle(&connection, INTERVAL))
             .and_then(|()| sockopt::set_socket_keepalive(&connection, true));
     }

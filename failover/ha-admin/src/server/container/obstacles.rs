@@ -8,7 +8,6 @@ use std::path::Path;
 use ha_container::{Archive, MountEntry, Usage};
 use ha_core::error::chain;
 use ha_failover::{Code, Finding};
-use lxc_rs::IdMap;
 use node_ops::shown;
 
 use super::guest::NO_INIT;
@@ -32,15 +31,47 @@ pub(super) fn in_archive(archive: &Archive, new: &CreateContainer, usage: &Usage
     owners.into_iter().chain(init).collect()
 }
 
+/// A line of `lxc.idmap`.
+struct IdRange<'a> {
+    line: &'a str,
+    is_of_users: bool,
+    inside: Range<u64>,
+    on_host: Range<u64>,
+}
+
+fn id_ranges(usage: &Usage) -> Vec<IdRange<'_>> {
+    let parsed = usage.values("lxc.idmap").filter_map(|value| {
+        let (line, number) = (value.to_str()?, |word: &str| word.parse::<u64>().ok());
+        let [kind, inside, on_host, count] = Vec::from_iter(line.split_whitespace())[..] else {
+            return None;
+        };
+        let range = |first| Some(number(first)?..number(first)?.saturating_add(number(count)?));
+        Some(IdRange {
+            line,
+            is_of_users: kind == "u",
+            inside: range(inside)?,
+            on_host: range(on_host)?,
+        })
+    });
+    parsed.collect()
+}
+
 /// Whether the container lacks the permission `bit` (4 read, 2 write, 1 search) because it is neither the owner of
 /// `path` nor in its group. A file with an ACL is assumed to grant it.
-fn is_denied(map: &IdMap, path: &Path, bit: u32) -> bool {
+fn is_denied(usage: &Usage, path: &Path, bit: u32) -> bool {
+    let ranges = id_ranges(usage);
     let is_foreign = |file: &Metadata| {
-        let is_own = |id| map.user(id) == Some(file.uid()) || map.group(id) == Some(file.gid());
-        !(0..=u32::from(u16::MAX)).any(is_own)
+        let owner = |range: &IdRange<'_>| {
+            if range.is_of_users {
+                file.uid()
+            } else {
+                file.gid()
+            }
+        };
+        !(ranges.iter()).any(|range| range.on_host.contains(&owner(range).into()))
     };
     let has_acl = || rustix::fs::getxattr(path, "system.posix_acl_access", &mut [0_u8; 0]).is_ok();
-    !map.is_empty()
+    !ranges.is_empty()
         && path.metadata().is_ok_and(|file| {
             (file.is_dir() || file.is_file())
                 && file.mode() & bit == 0
@@ -59,7 +90,7 @@ pub(super) fn unusable_mounts(name: &str, usage: &Usage) -> Vec<Finding> {
             false => ("read", 4, "let others read it"),
         };
         let source = shown(&mount.source);
-        is_denied(&map, &mount.source, bit).then(|| {
+        is_denied(usage, &mount.source, bit).then(|| {
             Finding::warning(
                 Code::ContainerConfig,
                 name,
@@ -80,13 +111,12 @@ pub(super) fn unusable_mounts(name: &str, usage: &Usage) -> Vec<Finding> {
 
 /// liblxc mounts the container's root and its binds as the container's root user, and would fail the start.
 pub(super) fn unreachable_paths(name: &str, home: &Path, usage: &Usage) -> Vec<Finding> {
-    let map = usage.id_map();
     let refusal = |path: &Path| {
         let resolved = node_ops::paths::resolve(path);
         let closed = resolved
             .ancestors()
             .skip(1)
-            .find(|dir| is_denied(&map, dir, 1))?;
+            .find(|dir| is_denied(usage, dir, 1))?;
         Some(Finding::error(
             Code::ContainerConfig,
             name,
@@ -109,28 +139,29 @@ pub(super) fn unreachable_paths(name: &str, home: &Path, usage: &Usage) -> Vec<F
     sources.chain([home]).filter_map(refusal).collect()
 }
 
-/// The kernel rejects a map whose ranges overlap, in the container or on the host.
-pub(super) fn overlapping_ids(usage: &Usage) -> Option<Finding> {
-    let parsed = usage.values("lxc.idmap").filter_map(|value| {
-        let (line, number) = (value.to_str()?, |word: &str| word.parse::<u64>().ok());
-        let [kind, inside, outside, count] = Vec::from_iter(line.split_whitespace())[..] else {
-            return None;
-        };
-        let range = |first| Some(number(first)?..number(first)?.saturating_add(number(count)?));
-        Some((line, kind, [range(inside)?, range(outside)?]))
-    });
-    let all = Vec::from_iter(parsed);
-    let intersect = |(a, b): (&Range<u64>, &Range<u64>)| a.start < b.end && b.start < a.end;
-    all.iter().enumerate().find_map(|(at, (line, kind, ranges))| {
-        let (earlier, ..) = (all[..at].iter())
-            .find(|(_, its_kind, its)| its_kind == kind && its.iter().zip(ranges).any(intersect))?;
-        Some(Finding::error(
-            Code::ContainerConfig,
-            "--config",
-            format!("the ranges `{earlier}` and `{line}` of lxc.idmap overlap"),
-            "give the whole map, for users and groups, which then takes the place of the default one",
+/// The kernel rejects a map whose ranges overlap, and a container needs both users and groups.
+pub(super) fn in_id_map(usage: &Usage) -> Option<Finding> {
+    let all = id_ranges(usage);
+    let intersect = |a: &Range<u64>, b: &Range<u64>| a.start < b.end && b.start < a.end;
+    let overlap = all.iter().enumerate().find_map(|(at, later)| {
+        let earlier = all[..at].iter().find(|it| {
+            it.is_of_users == later.is_of_users
+                && (intersect(&it.inside, &later.inside) || intersect(&it.on_host, &later.on_host))
+        })?;
+        Some(format!(
+            "the ranges `{}` and `{}` of lxc.idmap overlap",
+            earlier.line, later.line
         ))
-    })
+    });
+    let has_one_kind = !all.is_empty() && all.iter().all(|it| it.is_of_users == all[0].is_of_users);
+    let problem =
+        overlap.or_else(|| has_one_kind.then(|| "lxc.idmap lacks users or groups".into()))?;
+    Some(Finding::error(
+        Code::ContainerConfig,
+        "--config",
+        problem,
+        "give the whole map, for users and groups, which then takes the place of the default one",
+    ))
 }
 
 /// The host's root sets such a mount up, with the container's IDs.

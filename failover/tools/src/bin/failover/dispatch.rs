@@ -94,10 +94,14 @@ pub(crate) fn run(cli: &Cli, guard: &Guard) -> Result<u8> {
             container,
             command,
             login,
-        } => containers::shell(
-            containers::on_active_node(cli, &cluster()?, container, login)?,
-            command,
-        ),
+        } => {
+            ha_admin::Shell::watch_ssh_client();
+            let cluster = cluster()?;
+            containers::shell(
+                containers::on_active_node(cli, &cluster, container, login)?,
+                command,
+            )
+        }
         Command::CreateContainer(options) if options.low_level().is_none() => {
             containers::create(cli, options, false, &output)
         }
