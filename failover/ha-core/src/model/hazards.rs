@@ -233,7 +233,6 @@ impl Facts {
     }
 
     /// Refuses to use the original of an interrupted move. The rerun would put the copy in its place regardless.
-    #[doc(hidden)]
     #[must_use]
     pub fn retired_original(&self, container: &str) -> Option<Finding> {
         let to = self.containers.get(container)?.moved_to.as_ref()?;

@@ -503,7 +503,6 @@ impl Request {
     }
 
     /// A [`Request::Restart`] of `container` and `others`, in parallel as far as their order allows.
-    #[doc(hidden)]
     #[must_use]
     pub fn restart_together(container: &str, others: &[String]) -> Self {
         Request::Restart {

@@ -207,7 +207,6 @@ impl Durations {
 
 impl Operations {
     /// Whether a history reaches back to the last operation that was counted.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_continued_by(&self, history: &[HistoryEntry]) -> bool {
         (history.iter()).any(|past| self.counted.as_ref() == Some(&past.began))
