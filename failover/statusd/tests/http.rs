@@ -238,10 +238,11 @@ fn event_stream_sends_a_snapshot_and_then_only_changes() {
 
     // Somebody who takes nothing delays nobody, and what hangs at once is bounded.
     let idle: Vec<_> = (0..100).map(|_| daemon.connect()).collect();
-    let streams: Vec<_> = (0..70).map(|_| open("")).collect();
-    until("all have been counted", || {
-        daemon.get("/api/v1/events").status == 503
-    });
+    let mut streams: Vec<_> = (0..70).map(|_| open("")).collect();
+    // An accepted stream never ends, so only its status line is read.
+    let statuses = streams.iter_mut().map(|it| it.lines().next().unwrap());
+    let refused = statuses.filter(|line| line.as_ref().unwrap().contains(" 503 "));
+    assert_eq!(refused.count(), 2 + 70 - 64);
     assert_eq!(daemon.get("/metrics").status, 200);
     drop((idle, streams));
 
