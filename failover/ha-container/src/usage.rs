@@ -199,6 +199,18 @@ impl Usage {
         IdMap::of(self.values("lxc.idmap")).unwrap_or_default()
     }
 
+    /// Whether the container has a user namespace in which nobody is the host's root.
+    #[must_use]
+    pub fn is_unprivileged(&self) -> bool {
+        let spares_root = |range: &OsStr| {
+            let range = range.to_string_lossy();
+            let first_outside = range.split_whitespace().nth(2);
+            // liblxc also reads octal and hexadecimal numbers, which begin with a zero.
+            first_outside.is_some_and(|id| id.starts_with(|it| matches!(it, '1'..='9')))
+        };
+        !self.id_map().is_empty() && self.values("lxc.idmap").all(spares_root)
+    }
+
     /// The lines of the fstab and the mount entries, in the order in which liblxc mounts them.
     #[must_use]
     pub fn mounts(&self) -> &[MountEntry] {

@@ -68,6 +68,7 @@ mod shown;
     allow(dead_code, reason = "only those features make some of the calls")
 )]
 mod sys;
+pub mod tcp;
 #[cfg(feature = "serde")]
 mod text;
 pub mod transport;

@@ -1,4 +1,4 @@
-//! Processes of a cgroup, and waiting for the end of a process.
+//! Processes of a cgroup, the status of a process, and waiting for its end.
 
 use std::fs;
 use std::io;
@@ -81,6 +81,21 @@ pub(crate) fn all() -> Result<Vec<u32>> {
         pids.extend(name.to_str().and_then(|name| name.parse::<u32>().ok()));
     }
     Ok(pids)
+}
+
+/// A field of `/proc/PID/status`, such as `Name`; `None` if there is no such process. Reading it never waits for I/O.
+#[must_use]
+pub fn status(pid: u32, field: &str) -> Option<String> {
+    let bytes = bounded_read::read(format!("/proc/{pid}/status"), Limit::KERNEL).ok()?;
+    let text = String::from_utf8_lossy(&bytes);
+    let value = (text.lines()).find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?;
+    Some(value.trim().to_owned())
+}
+
+/// The ID of the parent of a process; `None` if there is no such process.
+#[must_use]
+pub fn parent(pid: u32) -> Option<u32> {
+    status(pid, "PPid")?.parse().ok()
 }
 
 /// A handle to a process, so that its id cannot refer to another one.

@@ -197,6 +197,9 @@ pub(crate) struct Inspection {
     /// [`CreateContainer::maps_own_users`] on this node, which can read the includes in the store.
     #[serde(default)]
     pub(crate) maps_own_users: bool,
+    /// With all its includes, the configuration lets somebody in the container be the host's root.
+    #[serde(default)]
+    pub(crate) is_privileged: bool,
 }
 
 /// Whether a bridge is none of the NAT bridges that other software creates.

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::path::Path;
 
-use ha_container::Usage;
 use ha_container::export::Export;
 use ha_failover::placement::{MacAddress, is_plain_name};
 use ha_failover::{Code, Finding, Placement, Request, Resource, Result};
@@ -49,7 +47,7 @@ impl CreateContainer {
             return Ok(plan);
         };
         let (host, mut new) = (hosts.get(&active.name)?, self.clone());
-        new.unprivileged = self.unprivileged && !self.has_own_id_map()?;
+        new.unprivileged = self.unprivileged && !self.has_own_id_map();
         let mut findings = Vec::new();
         if let Some(export) = host.call(call::ReadExport(new.clone().into()))? {
             findings = new.take_over(export, &survey)?;
@@ -60,22 +58,23 @@ impl CreateContainer {
             new.unprivileged = false;
             inspection = host.call(call::InspectContainer(new.clone().into()))?;
         }
+        if self.unprivileged && inspection.is_privileged {
+            findings.push(Finding::error(
+                Code::ContainerConfig,
+                "--config",
+                "it clears `lxc.idmap` or maps the host's root, which makes the container privileged",
+                "give a map in decimal numbers without the host's ID 0, or add --privileged",
+            ));
+        }
         inspection.findings.extend(findings);
         new.plan_from(&survey, &inspection)?.bound(hosts)
     }
 
     /// Whether the user's settings decide its IDs, as far as this node can read them.
-    fn has_own_id_map(&self) -> Result<bool> {
+    fn has_own_id_map(&self) -> bool {
         let extra = lxc_rs::ConfigFile::parse(self.extra_config.as_bytes());
-        let map = Usage::of(Path::new("/"), &extra).id_map();
         let clears = (extra.items()).any(|it| it.key == "lxc.idmap" && it.value.is_empty());
-        if clears && map.is_empty() {
-            return Err(
-                usage("--config clears `lxc.idmap`, which makes the container privileged")
-                    .remedy("remove that line, or add --privileged"),
-            );
-        }
-        Ok(clears || self.maps_own_users())
+        clears || self.maps_own_users()
     }
 
     /// Takes the archive's settings where the options are silent. Returns findings on those that are left out.

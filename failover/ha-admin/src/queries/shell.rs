@@ -1,16 +1,17 @@
 //! Runs commands on the active node, and in its containers.
 
-mod keepalive;
+mod client;
 
-use std::io::{self, IsTerminal, PipeWriter};
-use std::os::fd::AsFd;
+use std::io::{self, IsTerminal};
+use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitStatus};
 
 use ha_failover::{Cluster, Resource, Result};
 use ha_node::node::containers::OpenShell;
 use lxc_rs::{AttachCommand, Container, LxcPath};
-use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use rustix::process::{
+    Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal, set_parent_process_death_signal,
+};
 
 use crate::base::error::{Context, failed, usage};
 use crate::base::ssh::quoted;
@@ -82,10 +83,22 @@ impl<'a> Shell<'a> {
         ConsoleLog::of(self.resource, self.container)
     }
 
-    /// Makes this process's ssh session end a minute after its client has vanished, so that a dead client keeps no shell
-    /// open. [`run`](Self::run) does that itself. Call this before passing a shell on to another node.
-    pub fn watch_ssh_client() {
-        keepalive::probe_ssh_client();
+    /// Runs the [`Admin::remote_command`] of a shell, and ends it when its user has gone.
+    ///
+    /// # Errors
+    ///
+    /// If ssh cannot be started.
+    pub fn pass_on(mut ssh: Command) -> io::Result<ExitStatus> {
+        let end_with_parent = || Ok(set_parent_process_death_signal(Some(Signal::TERM))?);
+        #[allow(unsafe_code, reason = "only the child can ask for that signal")]
+        // SAFETY: the closure makes one system call, and neither allocates nor locks.
+        let mut child = unsafe { ssh.pre_exec(end_with_parent) }.spawn()?;
+        let handle = pidfd_open(Pid::from_child(&child), PidfdFlags::empty())?;
+        let _running = client::when_gone(move || {
+            // It has usually exited.
+            let _ = pidfd_send_signal(handle, Signal::TERM);
+        })?;
+        child.wait()
     }
 
     /// Runs `argv`, or a login shell if it is empty, as root with this process's standard streams. Meanwhile a failing
@@ -107,7 +120,7 @@ impl<'a> Shell<'a> {
             return Err(failed(format!("{what}: it is not running")).remedy(remedy));
         }
         let shell = OpenShell::record(self.resource, self.container).context(what)?;
-        let _running = hold_while_attended(shell).context(what)?;
+        let _running = client::when_gone(|| drop(shell)).context(what)?;
         let command = match argv.split_first() {
             Some((program, arguments)) => AttachCommand::new(program).args(arguments),
             None => AttachCommand::shell(LOGIN_SHELL),
@@ -121,21 +134,6 @@ impl<'a> Shell<'a> {
             )
             .context(what)
     }
-}
-
-/// Drops `shell` with the result, or when nobody reads this process's output any more. sshd lets a command without a
-/// terminal run on after its client has gone.
-fn hold_while_attended(shell: OpenShell) -> io::Result<PipeWriter> {
-    keepalive::probe_ssh_client();
-    let (ended, running) = io::pipe()?;
-    std::thread::Builder::new().spawn(move || {
-        for stream in [io::stderr().as_fd(), io::stdout().as_fd()] {
-            let mut hangups = [stream, ended.as_fd()].map(|it| PollFd::new(it, PollFlags::empty()));
-            while poll(&mut hangups, PollTimeout::NONE) == Err(Errno::EINTR) {}
-        }
-        drop(shell);
-    })?;
-    Ok(running)
 }
 
 impl Admin {

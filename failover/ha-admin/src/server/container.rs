@@ -75,6 +75,7 @@ pub(super) fn inspect(
             unfinished,
             systemd: guest::has_systemd(new, archive),
             maps_own_users: new.maps_own_users(),
+            is_privileged: false,
         });
     }
     if store.inode(name).is_ok() {
@@ -115,6 +116,7 @@ pub(super) fn inspect(
         &LxcPath::new(lxcpath).context("cannot open the lxcpath")?,
         &new.extra_config,
     ));
+    let mut is_privileged = false;
     // The planner reports missing subordinate IDs, and the build reports unreadable defaults.
     if let Ok(config) = config::generate(new, ConfigFile::default()) {
         let usage = Usage::of(&lxcpath.join(name), &config);
@@ -124,7 +126,9 @@ pub(super) fn inspect(
             &resource.mount,
             resource,
         ));
+        is_privileged = !usage.is_unprivileged();
         findings.extend(obstacles::in_id_map(&usage));
+        findings.extend(obstacles::in_host_network(&usage));
         findings.extend(obstacles::unreachable_paths(
             name,
             &lxcpath.join(name),
@@ -143,6 +147,7 @@ pub(super) fn inspect(
         unfinished: true,
         systemd: guest::has_systemd(new, archive),
         maps_own_users: new.maps_own_users(),
+        is_privileged,
     })
 }
 

@@ -89,7 +89,7 @@ pub(super) fn examine(local: &Local, doctor: bool) -> Result<Examination> {
             .replication
             .extend(replication(&files, resource, &status.facts));
         let is_privileged = |container: &&String| {
-            Usage::read(&resource.lxcpath.join(container)).is_ok_and(|it| it.id_map().is_empty())
+            Usage::read(&resource.lxcpath.join(container)).is_ok_and(|it| !it.is_unprivileged())
         };
         let seen = status.facts.containers.iter();
         let seen = seen.filter(|(container, _)| status.facts.lxcpath.contains(container));

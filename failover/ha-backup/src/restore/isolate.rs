@@ -72,7 +72,7 @@ pub(super) fn isolate(
         }
     }
     config.append("lxc.net.0.type", "empty");
-    let is_shifted = !is_unprivileged(usage);
+    let is_shifted = !usage.is_unprivileged();
     if is_shifted {
         let ids = id_range::first_ids().ok_or_else(|| {
             error!(
@@ -134,18 +134,6 @@ pub(super) fn isolate(
             .then(|| RestoreNote::HooksSkipped(hooks.into_iter().map(str::to_owned).collect())),
     );
     Ok(config)
-}
-
-/// Whether the container has a user namespace in which nobody is the host's root.
-fn is_unprivileged(usage: &Usage) -> bool {
-    let spares_root = |range: &OsStr| {
-        let range = range.to_string_lossy();
-        let first_outside = range.split_whitespace().nth(2);
-        // liblxc also reads octal and hexadecimal numbers, which begin with a zero.
-        first_outside
-            .is_some_and(|id| !id.starts_with('0') && id.parse::<u32>().is_ok_and(|id| id > 0))
-    };
-    !usage.id_map().is_empty() && usage.values("lxc.idmap").all(spares_root)
 }
 
 /// The mount as the copy may have it.

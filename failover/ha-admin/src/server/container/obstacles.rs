@@ -56,27 +56,35 @@ fn id_ranges(usage: &Usage) -> Vec<IdRange<'_>> {
     parsed.collect()
 }
 
-/// Whether the container lacks the permission `bit` (4 read, 2 write, 1 search) because it is neither the owner of
-/// `path` nor in its group. A file with an ACL is assumed to grant it.
-fn is_denied(usage: &Usage, path: &Path, bit: u32) -> bool {
-    let ranges = id_ranges(usage);
-    let is_foreign = |file: &Metadata| {
-        let owner = |range: &IdRange<'_>| {
-            if range.is_of_users {
-                file.uid()
-            } else {
-                file.gid()
+const READ: u32 = 4;
+const WRITE: u32 = 2;
+const SEARCH: u32 = 1;
+
+/// Whether the container lacks `permission` on `path`. Any of its users may read or write, but its root must search,
+/// which overrides permissions only if both the owner and the group are mapped. An ACL is assumed to grant it.
+fn is_denied(usage: &Usage, path: &Path, permission: u32) -> bool {
+    let (ranges, map) = (id_ranges(usage), usage.id_map());
+    let is_mapped = |is_user, id: u32| {
+        (ranges.iter()).any(|it| it.is_of_users == is_user && it.on_host.contains(&id.into()))
+    };
+    let is_granted = |file: &Metadata| {
+        let (has_user, has_group) = (is_mapped(true, file.uid()), is_mapped(false, file.gid()));
+        match permission {
+            SEARCH => {
+                (has_user && has_group)
+                    || map.user(0) == Some(file.uid())
+                    || (map.group(0) == Some(file.gid()) && file.mode() & (SEARCH << 3) != 0)
             }
-        };
-        !(ranges.iter()).any(|range| range.on_host.contains(&owner(range).into()))
+            _ => has_user || has_group,
+        }
     };
     let has_acl = || rustix::fs::getxattr(path, "system.posix_acl_access", &mut [0_u8; 0]).is_ok();
     !ranges.is_empty()
         && path.metadata().is_ok_and(|file| {
             (file.is_dir() || file.is_file())
-                && file.mode() & bit == 0
+                && file.mode() & permission == 0
                 && !has_acl()
-                && is_foreign(&file)
+                && !is_granted(&file)
         })
 }
 
@@ -85,12 +93,12 @@ pub(super) fn unusable_mounts(name: &str, usage: &Usage) -> Vec<Finding> {
     let map = usage.id_map();
     let warning = |mount: &MountEntry| {
         let (user, group) = map.user(0).zip(map.group(0))?;
-        let (verb, bit, alternative) = match mount.is_writable() {
-            true => ("write to", 2, "make the mount read-only"),
-            false => ("read", 4, "let others read it"),
+        let (verb, permission, alternative) = match mount.is_writable() {
+            true => ("write to", WRITE, "make the mount read-only"),
+            false => ("read", READ, "let others read it"),
         };
         let source = shown(&mount.source);
-        is_denied(usage, &mount.source, bit).then(|| {
+        is_denied(usage, &mount.source, permission).then(|| {
             Finding::warning(
                 Code::ContainerConfig,
                 name,
@@ -116,7 +124,7 @@ pub(super) fn unreachable_paths(name: &str, home: &Path, usage: &Usage) -> Vec<F
         let closed = resolved
             .ancestors()
             .skip(1)
-            .find(|dir| is_denied(usage, dir, 1))?;
+            .find(|dir| is_denied(usage, dir, SEARCH))?;
         Some(Finding::error(
             Code::ContainerConfig,
             name,
@@ -139,7 +147,7 @@ pub(super) fn unreachable_paths(name: &str, home: &Path, usage: &Usage) -> Vec<F
     sources.chain([home]).filter_map(refusal).collect()
 }
 
-/// The kernel rejects a map whose ranges overlap, and a container needs both users and groups.
+/// The kernel rejects a map whose ranges overlap, and a container needs its root user and group.
 pub(super) fn in_id_map(usage: &Usage) -> Option<Finding> {
     let all = id_ranges(usage);
     let intersect = |a: &Range<u64>, b: &Range<u64>| a.start < b.end && b.start < a.end;
@@ -153,15 +161,31 @@ pub(super) fn in_id_map(usage: &Usage) -> Option<Finding> {
             earlier.line, later.line
         ))
     });
-    let has_one_kind = !all.is_empty() && all.iter().all(|it| it.is_of_users == all[0].is_of_users);
+    let map = usage.id_map();
+    let lacks_root = !map.is_empty() && map.user(0).and(map.group(0)).is_none();
     let problem =
-        overlap.or_else(|| has_one_kind.then(|| "lxc.idmap lacks users or groups".into()))?;
+        overlap.or_else(|| lacks_root.then(|| "lxc.idmap lacks the user or group 0".into()))?;
     Some(Finding::error(
         Code::ContainerConfig,
         "--config",
         problem,
         "give the whole map, for users and groups, which then takes the place of the default one",
     ))
+}
+
+/// Only the owner of a network namespace may mount sysfs in it.
+pub(super) fn in_host_network(usage: &Usage) -> Option<Finding> {
+    let mut automatic = usage.values("lxc.mount.auto").filter_map(|it| it.to_str());
+    let mounts_sysfs = automatic.any(|it| it.split_whitespace().any(|it| it.starts_with("sys")));
+    let is_shared = usage.value("lxc.net.0.type").is_some_and(|it| it == "none");
+    (is_shared && mounts_sysfs && !usage.id_map().is_empty()).then(|| {
+        Finding::error(
+            Code::ContainerConfig,
+            "--config",
+            "an unprivileged container cannot mount /sys in the host's network",
+            "give it a network of its own, or add --privileged",
+        )
+    })
 }
 
 /// The host's root sets such a mount up, with the container's IDs.

@@ -114,9 +114,13 @@ fn waits_in_vain() -> bool {
 }
 
 pub(crate) fn shell(shell: Shell<'_>, argv: &[String]) -> Result<u8> {
-    let status = shell.run(argv)?;
+    shell.run(argv).map(exit_code)
+}
+
+/// As a shell reports it.
+pub(crate) fn exit_code(status: std::process::ExitStatus) -> u8 {
     let status = status.code().or(status.signal().map(|signal| 128 + signal));
-    Ok(status
+    status
         .and_then(|status| u8::try_from(status).ok())
-        .unwrap_or(exit::ERROR))
+        .unwrap_or(exit::ERROR)
 }

@@ -95,7 +95,6 @@ pub(crate) fn run(cli: &Cli, guard: &Guard) -> Result<u8> {
             command,
             login,
         } => {
-            ha_admin::Shell::watch_ssh_client();
             let cluster = cluster()?;
             containers::shell(
                 containers::on_active_node(cli, &cluster, container, login)?,

@@ -4,8 +4,8 @@ use std::os::unix::process::CommandExt;
 
 use ha_failover::{Cluster, Error, ErrorKind, Placement, Result};
 
-use crate::admin;
 use crate::cli::{Cli, Command, Login, PlanCommand, RequestCommand};
+use crate::{admin, containers};
 
 /// The resource of such a command, if its store is not mounted here.
 pub(crate) fn candidate(cli: &Cli) -> Option<&str> {
@@ -58,7 +58,7 @@ pub(crate) fn needs_login(cli: &Cli) -> bool {
     }
 }
 
-/// Replaces this process with ssh if DRBD shows a peer as Primary. Otherwise it returns.
+/// Runs ssh in place of this process if DRBD shows a peer as Primary. Otherwise it returns.
 pub(crate) fn to_active_node(
     cli: &Cli,
     cluster: &Cluster,
@@ -84,6 +84,12 @@ pub(crate) fn to_active_node(
     .remedy(format!("run the command on {active}"));
     Err(
         match admin::context(cli, login)?.remote_command(active, &arguments) {
+            Ok(ssh) if matches!(cli.command, Command::Shell { .. }) => {
+                match ha_admin::Shell::pass_on(ssh) {
+                    Ok(status) => std::process::exit(containers::exit_code(status).into()),
+                    Err(e) => error.caused_by(e),
+                }
+            }
             Ok(mut ssh) => error.caused_by(ssh.exec()),
             Err(e) => error.caused_by(e),
         },
