@@ -103,7 +103,7 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream) -> Result<()> {
 
 /// Loads what the first failover after a boot would wait for. A step that needs it reports errors.
 fn preload() {
-    for module in ["btrfs", "veth"] {
+    for module in ["btrfs", "veth", "sch_ingress", "cls_bpf"] {
         let _ = node_ops::modules::load(module, &[]);
     }
     let _ = lxc_rs::global_config_item("lxc.lxcpath");

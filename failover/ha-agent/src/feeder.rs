@@ -17,13 +17,16 @@ const RETRY: Duration = Duration::from_secs(10);
 /// Many drivers refuse a shorter timeout.
 pub(crate) const SHORTEST: Duration = Duration::from_secs(3);
 
+/// The timeout while every store that needs the watchdog fails closed. systemd replaces a hung agent after 30 s.
+pub(crate) const PATIENT_TIMEOUT: Duration = Duration::from_secs(45);
+
 pub(crate) trait Device {
     /// Opens the device if necessary, sets at most this timeout, and returns a description.
     fn open(&mut self, timeout: Duration) -> Result<String, String>;
     /// Does nothing unless the device is open.
     fn feed(&mut self);
-    /// Feeds it with a shorter timeout, once. Does nothing unless the device sets timeouts exactly.
-    fn feed_for(&mut self, timeout: Duration);
+    /// Feeds it with another timeout, once. Returns false, and may do nothing, unless the device sets that one exactly.
+    fn feed_for(&mut self, timeout: Duration) -> bool;
     /// If the device is open, tells the next process of this boot to feed it.
     fn note(&mut self, armed: &Armed);
 }
@@ -46,6 +49,8 @@ impl Armed {
 #[derive(Default)]
 pub(crate) struct Feeder {
     resets: BTreeMap<Name, Duration>,
+    /// The stores that need the watchdog now, and whether each fails closed.
+    users: BTreeMap<Name, bool>,
     /// The shortest timeout that was ever needed.
     needed: Option<Duration>,
     /// The timeout of the last attempt to open the device, and its result.
@@ -75,6 +80,10 @@ impl Feeder {
             .into_iter()
             .chain(deadlines.watchdog_timeout)
             .min();
+        match deadlines.watchdog_timeout {
+            Some(_) => self.users.insert(store.clone(), deadlines.fails_closed),
+            None => self.users.remove(store),
+        };
         let before = match deadlines.reset {
             Some(at) => self.resets.insert(store.clone(), at),
             None => self.resets.remove(store),
@@ -119,11 +128,20 @@ impl Feeder {
             .resets
             .values()
             .min()
-            .map_or(timeout, |until| until.saturating_sub(now));
+            .map_or(Duration::MAX, |until| until.saturating_sub(now));
         let whole_seconds = Duration::from_secs(left.as_secs());
-        if unusable || left >= timeout {
+        let all_fail_closed = self.users.values().min() == Some(&true);
+        let may_be_patient = all_fail_closed && !unusable && left >= PATIENT_TIMEOUT;
+        if may_be_patient && device.feed_for(PATIENT_TIMEOUT) {
+            self.fires_at = now + PATIENT_TIMEOUT;
+        } else if unusable || left >= timeout {
             device.feed();
             self.fires_at = now + timeout;
+        } else if self.fires_at > now + timeout {
+            // A store no longer fails closed, and its deadline is near.
+            let shortened = whole_seconds.max(SHORTEST);
+            device.feed_for(shortened);
+            self.fires_at = now + shortened;
         } else if whole_seconds >= SHORTEST && now + whole_seconds > self.fires_at {
             // The store with the first deadline has stopped in time, and the next has its own.
             device.feed_for(whole_seconds);
@@ -161,8 +179,9 @@ mod tests {
         fn feed(&mut self) {
             self.fed = true;
         }
-        fn feed_for(&mut self, timeout: Duration) {
+        fn feed_for(&mut self, timeout: Duration) -> bool {
             self.fed_for = Some(timeout);
+            true
         }
         fn note(&mut self, armed: &Armed) {
             self.armed = Some(armed.clone());
@@ -187,6 +206,28 @@ mod tests {
         feeder.set(&"r0".into(), Deadlines::default());
         feeder.poll(Duration::from_millis(97_500), &mut device);
         assert_eq!(device.fed_for, Some(seconds(5)));
+    }
+
+    #[test]
+    fn the_timeout_is_long_only_while_every_store_fails_closed() {
+        let seconds = Duration::from_secs;
+        let mut feeder = Feeder::default();
+        let mut poll = |store: &str, fails_closed, reset| {
+            let deadlines = Deadlines {
+                reset: Some(seconds(reset)),
+                watchdog_timeout: Some(seconds(8)),
+                fails_closed,
+                ..Deadlines::default()
+            };
+            feeder.set(&store.into(), deadlines);
+            let mut device = Fake::default();
+            feeder.poll(seconds(100), &mut device);
+            (device.fed, device.fed_for)
+        };
+        assert_eq!(poll("r0", true, 150), (false, Some(PATIENT_TIMEOUT)));
+        assert_eq!(poll("r1", false, 150), (true, None));
+        assert_eq!(poll("r1", true, 150), (false, Some(PATIENT_TIMEOUT)));
+        assert_eq!(poll("r1", false, 105), (false, Some(seconds(5))));
     }
 
     #[test]

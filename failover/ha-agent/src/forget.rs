@@ -61,7 +61,7 @@ pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<(
     )?;
     files.clear_disk_failed()?;
     // No peer takes over by itself any more.
-    ha_node::node::silence::reconnect(node.resource())?;
+    ha_node::node::silence::open_gate(node.resource())?;
     files.set_manual_marker(Some(""))?;
     files.set_flaps(&FlapCounts::default())?;
     RenewalFile::remove(resource)

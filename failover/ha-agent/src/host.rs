@@ -69,8 +69,13 @@ pub(crate) trait Host {
 /// The limits on a store's service on this node. The default has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Deadlines {
-    /// From then on, containers are off the network and keep running. They return when this moves or is removed.
+    /// From then on, containers are off the network and keep running. They return when this moves or is removed. The
+    /// kernel enforces it, also after a crash of the agent.
     pub(crate) isolate: Option<Duration>,
+    /// The current connection to the peer postpones `isolate` while it lasts. The number changes with each connection.
+    pub(crate) connection: Option<u64>,
+    /// The store is safe without a running agent, so the watchdog may wait for systemd to replace a hung one.
+    pub(crate) fails_closed: bool,
     /// From then on, containers are unplugged and killed, which causes [`Input::Silenced`].
     pub(crate) silence: Option<Duration>,
     /// The watchdog is fed only while it would still fire by then.
@@ -102,6 +107,8 @@ pub(crate) enum Input {
     /// The containers of the store use these links of the host.
     Links(Name, std::collections::BTreeSet<String>),
     Silenced(Name),
+    /// Whether the kernel would take all containers of the store off the network at [`Deadlines::isolate`].
+    Gated(Name, bool),
     /// No container answers, because the host has enforced this one of the store's [`Deadlines`].
     OffNetwork(Name, Duration),
     /// The heartbeats from this replication address have stopped arriving.

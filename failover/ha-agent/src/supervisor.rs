@@ -146,6 +146,11 @@ impl Supervisor {
                 self.node.networks_changed = true;
             }
             Input::Silenced(name) => self.with_store(&name, |s| s.service.containers_killed = true),
+            Input::Gated(name, is_gated) => self.with_store(&name, |s| {
+                if std::mem::replace(&mut s.service.is_gated, is_gated) != is_gated {
+                    s.service.schedule.wake();
+                }
+            }),
             Input::OffNetwork(name, deadline) => {
                 self.with_store(&name, |s| s.service.confirm_off_network(deadline));
             }

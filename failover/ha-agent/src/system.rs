@@ -80,7 +80,6 @@ pub(crate) struct System {
     etcd_capacity_at: BTreeMap<usize, Duration>,
     leadership: Leadership,
     watchdog: Watchdog,
-    silencer: Silencer,
     heartbeats: Heartbeats,
     renewals: BTreeMap<Name, RenewalFile>,
     clients: BTreeMap<ClientId, Sender<AgentResponse>>,
@@ -97,9 +96,9 @@ impl System {
         Ok(System {
             links: links::follow(Arc::clone(&exits), Arc::clone(&notify))?,
             statuses: Statuses::default(),
-            silencer: Silencer::start(workers.clone(), Arc::clone(&notify))?,
             runner: Runner {
                 catalog: Arc::default(),
+                silencer: Silencer::start(workers.clone(), Arc::clone(&notify))?,
                 sources: Sources {
                     events: Events::start(Arc::clone(&notify))?,
                     workers,
@@ -160,6 +159,7 @@ impl System {
 
     /// Ends in order. Merely dropping the value leaves the watchdog armed.
     pub(crate) fn close(self) {
+        self.runner.silencer.close();
         self.watchdog.close();
         let (done, saved) = mpsc::channel::<()>();
         let _ = self.saver.send(Box::new(move || drop(done)));
@@ -281,7 +281,7 @@ impl Host for System {
         self.heartbeats.withhold(store, deadlines.needs_standby);
         self.heartbeats.report_etcd(store, deadlines.lacks_etcd);
         if let Some(entry) = self.runner.catalog.get(store) {
-            self.silencer.set(store, &entry.resource, deadlines);
+            self.runner.silencer.set(store, entry, deadlines);
         }
         self.renewals
             .entry(store.clone())

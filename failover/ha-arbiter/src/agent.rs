@@ -304,6 +304,13 @@ impl Agent {
         self.confirmed_renewal_at.max(self.implied_renewal_at)
     }
 
+    /// Whether a peer may be recorded as current. If not, none can take over from this Primary until a later
+    /// [`poll`](Self::poll) asks to add it (rule 5), so the service needs no deadline before that request is sent.
+    #[must_use]
+    pub fn may_have_successor(&self) -> bool {
+        self.config.notices_loss.is_none() || !self.possibly_current_peers.is_empty()
+    }
+
     /// The time until which this node may answer clients. The watchdog must fire at that time.
     #[must_use]
     pub fn until(&self) -> Duration {

@@ -44,6 +44,8 @@ pub mod files;
 #[cfg(feature = "unstable-fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
+#[cfg(feature = "links")]
+pub mod gate;
 mod holder;
 pub mod holders;
 pub mod host;

@@ -98,6 +98,12 @@ pub fn parent(pid: u32) -> Option<u32> {
     status(pid, "PPid")?.parse().ok()
 }
 
+/// Whether the process was sent SIGKILL, and so runs no more code.
+pub(crate) fn is_killed(pid: u32) -> bool {
+    let pending = status(pid, "ShdPnd").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
+    pending.is_some_and(|mask| mask & (1 << (libc::SIGKILL - 1)) != 0)
+}
+
 /// A handle to a process, so that its id cannot refer to another one.
 ///
 /// Dropping it changes nothing. The descriptor becomes readable when the process

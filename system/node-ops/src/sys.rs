@@ -16,7 +16,7 @@ use nix::request_code_none;
 /// # Safety
 ///
 /// `result` is -1 with errno set, or a new descriptor without an owner.
-unsafe fn descriptor(result: libc::c_long) -> Result<OwnedFd, Errno> {
+pub(crate) unsafe fn descriptor(result: libc::c_long) -> Result<OwnedFd, Errno> {
     let fd = Errno::result(result)?;
     let fd = RawFd::try_from(fd).map_err(|_| Errno::EBADF)?;
     // SAFETY: not -1, so by the caller's promise a descriptor without an owner.

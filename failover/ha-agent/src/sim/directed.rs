@@ -256,6 +256,37 @@ fn a_short_pause_a_network_outage_or_losing_witness_and_standby_restarts_nothing
 }
 
 #[test]
+fn a_hung_agent_of_a_connected_or_unrivalled_node_interrupts_nothing() {
+    for hang in [AgentFrozen, SupervisorStalled, AgentDown] {
+        let hang = (hang, 0, 40, Some(75));
+        let histories: [&[Step]; 2] = [&[hang], &[(PowerLoss, 1, 20, Some(90)), hang]];
+        for steps in histories {
+            for world in holds(Cluster::DEFAULT, steps) {
+                let counts = world.counts;
+                let disruptions = (counts.starts, counts.resets, counts.isolated_ms / SECOND);
+                assert_eq!(disruptions, (0, 0, 0), "{steps:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_node_with_a_hung_agent_stops_answering_before_its_successor_starts() {
+    let cluster = Cluster {
+        fence_device: false,
+        watchdog: false,
+        ..Cluster::DEFAULT
+    };
+    let steps = [
+        (AgentFrozen, 0, 32, Some(90)),
+        (AllLinksCut, 0, 40, Some(90)),
+    ];
+    for world in holds(cluster, &steps) {
+        assert_eq!(world.counts.starts, 1);
+    }
+}
+
+#[test]
 fn with_client_leases_off_the_service_survives_a_standby_reboot_during_a_witness_outage() {
     let cluster = Cluster {
         etcd_on_nodes: true,

@@ -12,7 +12,7 @@ use super::liveness::RECOVERY_BOUND;
 use super::scenario::{Millis, NODES, SECOND, STORES, Scenario, Scope};
 use super::world::{At, Event, Machine, Store, Verdict, World};
 
-const ENFORCE_INTERVAL: Millis = 250;
+pub(super) const ENFORCE_INTERVAL: Millis = 250;
 const OPERATOR_INTERVAL: Millis = 5 * SECOND;
 /// An agent has switched a fenced node on by then, even if no service runs.
 const LONGEST_OFF: Millis = 90 * SECOND;

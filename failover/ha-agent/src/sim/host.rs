@@ -91,7 +91,8 @@ impl Host for SimHost<'_> {
 
     fn set_deadlines(&mut self, store: &Name, deadlines: Deadlines) {
         let at = self.at(store);
-        self.process().deadlines[at.store] = deadlines;
+        let before = std::mem::replace(&mut self.process().deadlines[at.store], deadlines);
+        self.world.set_gate(at, before, deadlines);
         self.world[at].volatile.renewed = deadlines.renewed;
         if deadlines.silence == Some(Duration::ZERO) {
             self.world.silence(at, Duration::ZERO);

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::history::ENFORCE_INTERVAL;
 use super::host::SimHost;
 use super::regression::Regression;
 use super::scenario::{AGENT_OUT, Kind, Kinds, NODES, SECOND, STORES};
@@ -195,6 +196,10 @@ impl World {
         });
         if let Some(reason) = stopped {
             self.log(node, format_args!("agent exits: {reason:?}"));
+            let now = self.clock(node);
+            for at in self.stores_on(node) {
+                self[at].volatile.gate.take_if(|(until, _)| now < *until);
+            }
             self.machines[node].watchdog.agent_exits();
             self.end_process(node);
             if reason == StopReason::Shutdown {
@@ -248,6 +253,17 @@ impl World {
         {
             self.machines[node].unarmed_at = Some(self.now);
         }
+        let is_unattended = self.has(node, AGENT_OUT) || self.machines[node].process.is_none();
+        for at in self.stores_on(node) {
+            self.enforce_isolation(at);
+            let volatile = &self[at].volatile;
+            if volatile.isolated && volatile.answering.is_some() {
+                self.counts.isolated_ms += ENFORCE_INTERVAL;
+            }
+            if is_unattended && self[at].volatile.gate.is_none() {
+                self[at].volatile.ungated_at = Some(self.now);
+            }
+        }
         let machine = &mut self.machines[node];
         if machine.powered && machine.watchdog.has_fired(now) {
             self.judge_reset(node);
@@ -264,19 +280,36 @@ impl World {
         let due = (process.deadlines).map(|deadlines| deadlines.silence.filter(|at| now >= *at));
         machine.watchdog.poll(now);
         for at in self.stores_on(node) {
-            self.enforce_isolation(at);
             if let Some(deadline) = due[at.store] {
                 self.silence(at, deadline);
             }
         }
     }
 
+    pub(super) fn set_gate(&mut self, at: At, before: Deadlines, deadlines: Deadlines) {
+        let connection = match self[at].volatile.gate {
+            Some((_, Some(known))) if before.connection == deadlines.connection => Some(known),
+            _ => self[at].drbd.peers.iter().find_map(|peer| peer.connection),
+        };
+        let connection = connection.filter(|_| deadlines.connection.is_some());
+        self[at].volatile.gate = deadlines.isolate.map(|until| (until, connection));
+        if before.isolate.is_none() && deadlines.isolate.is_some() {
+            self.send(
+                at.node,
+                Input::Gated(self.stores[at.store].name.clone(), true),
+            );
+        }
+    }
+
+    /// The kernel isolates. Only a running agent confirms it, once it has given the connection up.
     pub(super) fn enforce_isolation(&mut self, at: At) {
-        let (now, process) = (self.clock(at.node), &self.machines[at.node].process);
-        let deadline = process
-            .as_ref()
-            .and_then(|it| it.deadlines[at.store].isolate);
-        let due = deadline.filter(|at| now >= *at);
+        let (now, replica) = (self.clock(at.node), &self[at]);
+        let is_up = |id| (replica.drbd.peers.iter()).any(|it| it.connection == Some(id));
+        let is_enforced =
+            !Regression::LeaseFailsOpen.is_active() || !self.has(at.node, Kind::AgentFrozen);
+        let due = replica.volatile.gate.filter(|(until, connection)| {
+            now >= *until && !connection.is_some_and(is_up) && is_enforced
+        });
         if std::mem::replace(&mut self[at].volatile.isolated, due.is_some()) != due.is_some() {
             self.log(
                 at.node,
@@ -286,7 +319,7 @@ impl World {
                 self.judge_stop(at);
             }
         }
-        if let Some(deadline) = due {
+        if let Some((deadline, None)) = due.filter(|_| !self.has(at.node, Kind::AgentFrozen)) {
             self.confirm_off_network(at, deadline);
         }
     }

@@ -28,6 +28,8 @@ pub(crate) enum Regression {
     StaysFenced,
     /// The standby ignores the owner's client lease, and waits for two whole leases.
     TwoLeases,
+    /// Containers leave the network only while the agent runs.
+    LeaseFailsOpen,
 }
 
 thread_local! {

@@ -111,15 +111,10 @@ impl World {
             .unarmed_at
             .max(unguarded.then_some(machine.unguarded_at));
         let agent_back = absent_at.map_or(0, |time| time + TIME_TO_CONFIRM);
-        if cluster.client_lease
-            && self.had(
-                at.node,
-                AGENT_OUT.and(Kind::AgentKilled.into()),
-                cluster.lease,
-            )
-        {
-            // Only the agent keeps the client lease. The watchdog keeps the whole one.
-            return agent_back.max((machine.unguarded_at + SECOND).min(since + cluster.lease));
+        if cluster.client_lease {
+            // The kernel keeps the client lease, once an agent has set it.
+            let ungated_at = self[at].volatile.ungated_at;
+            return ungated_at.map_or(0, |time| time + TIME_TO_CONFIRM);
         }
         if cluster.uses_etcd() {
             return agent_back;

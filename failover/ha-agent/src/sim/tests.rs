@@ -165,6 +165,7 @@ fn simulation_finds_each_reintroduced_bug_of_release_0_2() {
         (DepartedPeerIsRival, WitnessDown, HealthyServiceStopped),
         (StaysFenced, KernelHang, FencedNodeLeftOff),
         (TwoLeases, KernelHang, LateFailover),
+        (LeaseFailsOpen, AgentFrozen, TwoActiveNodes),
     ] {
         let found = (0..10_000).map(Scenario::new).find(|scenario| {
             scenario.cluster.uses_etcd()

@@ -74,8 +74,9 @@ impl Device for Timer {
         self.feed_for(self.timeout);
     }
 
-    fn feed_for(&mut self, timeout: Duration) {
+    fn feed_for(&mut self, timeout: Duration) -> bool {
         self.fires_at = self.exists.then(|| self.now + timeout);
+        true
     }
 
     fn note(&mut self, armed: &Armed) {

@@ -75,6 +75,8 @@ pub(super) struct Counts {
     pub(super) fenced: u64,
     pub(super) power_ons: u64,
     pub(super) resets: u64,
+    /// For how long running containers were off the network.
+    pub(super) isolated_ms: Millis,
     /// The longest time without service while it was due.
     pub(super) longest_outage: Millis,
 }
@@ -262,6 +264,10 @@ pub(super) struct Volatile {
     pub(super) populated: bool,
     /// Since when they answer clients.
     pub(super) answering: Option<Millis>,
+    /// The deadline in the kernel, and the ID of the connection that postpones it.
+    pub(super) gate: Option<(Duration, Option<u64>)>,
+    /// When they last ran without that deadline, and without an agent to set it.
+    pub(super) ungated_at: Option<Millis>,
     /// Their frames are dropped, so they answer nobody for the time being.
     pub(super) isolated: bool,
     /// They exit as soon as they can.

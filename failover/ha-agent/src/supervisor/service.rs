@@ -80,6 +80,8 @@ pub(super) struct Service {
     pub(super) wants_drbd_up: bool,
     /// Containers were killed at a deadline since the last start.
     pub(super) containers_killed: bool,
+    /// The host's last [`Input::Gated`](crate::host::Input::Gated).
+    pub(super) is_gated: bool,
     /// The `isolate` and `silence` deadlines, in that order, that the host has confirmed as
     /// enforced, so that no container answers clients.
     enforced_isolate_and_kill_deadlines: [Option<Duration>; 2],
@@ -143,6 +145,7 @@ impl Service {
             is_primary: setup.claimed,
             wants_drbd_up: !setup.handed_back,
             containers_killed: false,
+            is_gated: false,
             enforced_isolate_and_kill_deadlines: [None; 2],
             heartbeats_missing_since: BTreeMap::new(),
             degraded_reason: None,

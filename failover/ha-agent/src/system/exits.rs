@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ha_failover::Resource;
 use ha_node::node::probe::Interface;
+use ha_node::node::silence;
 use lxc_rs::{Container, LxcPath};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use tracing::{debug, warn};
@@ -56,16 +57,14 @@ impl Exits {
 
     /// If the container cannot be watched, the next health check notices its exit.
     pub(super) fn watch(&self, resource: &Resource, container: &str) -> Option<()> {
-        if !self.is_running(resource, container) {
-            let opened = open(resource, container)?;
-            let init = opened.init_pidfd().ok()??;
-            let interfaces = Interface::all_of(&opened);
-            let event =
-                EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLONESHOT, token(&init));
-            let mut watched = locked(&self.watched);
-            self.epoll.add(&init, event).ok()?;
-            watched.insert(key(resource, container), Watched { init, interfaces });
-        }
+        let opened = open(resource, container)?;
+        let init = opened.init_pidfd().ok()??;
+        silence::adopt(resource, &opened);
+        let interfaces = Interface::all_of(&opened);
+        let event = EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLONESHOT, token(&init));
+        let mut watched = locked(&self.watched);
+        self.epoll.add(&init, event).ok()?;
+        watched.insert(key(resource, container), Watched { init, interfaces });
         Some(())
     }
 

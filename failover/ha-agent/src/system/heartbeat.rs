@@ -3,7 +3,9 @@
 //! They are never evidence: silence only resets a DRBD connection, and no datagram stops a service.
 //! They are [signed](session), because a false one could hide a failure or cause a false alarm. A
 //! peer that has not been heard raises no alarm, so nodes that share no secret rely on DRBD's pings.
+//! Neither does a peer whose kernel answers an [`Echo`]: only its agent hangs.
 
+mod echo;
 mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +19,7 @@ use std::time::Duration;
 use ha_core::secret::Secret;
 use ha_failover::Resource;
 
+use self::echo::Echo;
 use self::session::{Beat, Session};
 use crate::error::{Error, Result};
 use crate::host::Input;
@@ -119,7 +122,12 @@ impl Heartbeats {
             .retain(|local, link| wanted.get(local) == Some(&link.settings));
         wanted.retain(|local, _| !self.links.contains_key(local));
         for (local, settings) in wanted {
-            match Link::start(local, settings, Arc::clone(notify)) {
+            let echoes = settings.peers.keys().filter_map(|peer| {
+                let failed = |e: &_| tracing::warn!("cannot ping {peer}: {e}");
+                Echo::new(local.ip(), *peer).inspect_err(failed).ok()
+            });
+            let echoes = echoes.collect();
+            match Link::start(local, settings, echoes, Arc::clone(notify)) {
                 Ok(link) => drop(self.links.insert(local, link)),
                 Err(e) => tracing::error!("{e}; only DRBD's pings detect a failed node"),
             }
@@ -177,7 +185,12 @@ impl Heartbeats {
 }
 
 impl Link {
-    fn start(local: SocketAddr, settings: Settings, notify: Notify) -> Result<Self> {
+    fn start(
+        local: SocketAddr,
+        settings: Settings,
+        echoes: Vec<Echo>,
+        notify: Notify,
+    ) -> Result<Self> {
         let failed = |e| Error::io(format_args!("heartbeat on {local}"), e);
         let socket = UdpSocket::bind(local).map_err(failed)?;
         socket.set_nonblocking(true).map_err(failed)?;
@@ -258,6 +271,13 @@ impl Link {
                         locked(&noted).closed.insert(*peer, now());
                     }
                 }
+                for echo in &echoes {
+                    if echo.take_reply() {
+                        detector.excuse(echo.peer);
+                    } else if detector.silence(echo.peer) > interval {
+                        echo.request();
+                    }
+                }
                 detector.advance(interval, timeout, |peer| notify(Input::HeartbeatLost(peer)));
             }
             // Repeated, because a lost one causes a false alarm.
@@ -298,6 +318,17 @@ impl Detector {
             self.0.insert(peer, Duration::ZERO)
         };
         silence.unwrap_or_default()
+    }
+
+    fn silence(&self, peer: IpAddr) -> Duration {
+        self.0.get(&peer).copied().unwrap_or_default()
+    }
+
+    /// Forgives the silence so far. A peer that has said goodbye stays unwatched.
+    fn excuse(&mut self, peer: IpAddr) {
+        self.0
+            .entry(peer)
+            .and_modify(|silence| *silence = Duration::ZERO);
     }
 
     fn advance(&mut self, interval: Duration, timeout: Duration, mut lost: impl FnMut(IpAddr)) {
@@ -354,7 +385,7 @@ mod tests {
                 let _ = alarms.send(peer);
             }
         });
-        let link = Link::start((local, port).into(), settings, notify).unwrap();
+        let link = Link::start((local, port).into(), settings, Vec::new(), notify).unwrap();
         answer_first_heartbeat(&first, (local, port).into());
         drop(first);
         answer_first_heartbeat(&second, (local, port).into());
@@ -377,7 +408,11 @@ mod tests {
             peers: [(peer, secrets())].into(),
         };
         let mut heartbeats = Heartbeats {
-            links: [(local, Link::start(local, settings, Arc::new(drop)).unwrap())].into(),
+            links: [(
+                local,
+                Link::start(local, settings, Vec::new(), Arc::new(drop)).unwrap(),
+            )]
+            .into(),
             link_of_store: [("r0".into(), local), ("r1".into(), local)].into(),
             ..Heartbeats::default()
         };

@@ -17,6 +17,7 @@ use super::exits::Exits;
 use super::failed_nodes;
 use super::operations::{self, DRBD_TIMEOUT, failed};
 use super::read::{Sources, foreign_command, is_own};
+use super::silencer::Silencer;
 use crate::error::Result;
 use crate::host::{
     Failure, FailureKind, FenceSetup, Input, Job, JobId, JobResult, Operation, Output, PowerAction,
@@ -34,6 +35,7 @@ pub(super) struct Runner {
     pub(super) catalog: Arc<Catalog>,
     pub(super) sources: Sources,
     pub(super) exits: Arc<Exits>,
+    pub(super) silencer: Silencer,
     pub(super) notify: Notify,
     /// When the quotas of each store were last checked.
     pub(super) quotas_checked: Arc<Mutex<BTreeMap<String, Instant>>>,
@@ -114,7 +116,9 @@ impl Runner {
         };
         match job {
             StoreJob::Operate(operation, reason) => {
-                return operations::run(entry, &operation, reason.as_deref(), guard, progress);
+                let result = operations::run(entry, &operation, reason.as_deref(), guard, progress);
+                self.silencer.note_new_container(&resource.name);
+                return result;
             }
             StoreJob::ProbeContainers => return self.probe_containers(entry, progress),
             StoreJob::ProbeStorage { has_disk } => return probe_storage(entry, has_disk),
@@ -204,7 +208,9 @@ impl Runner {
     fn check_container(&self, node: &Node, name: &str) -> Result<Option<Trouble>, Failure> {
         let resource = node.resource();
         // Before the health check, which would fail without the network and cause a restart.
-        self.exits.watch(resource, name);
+        if !self.exits.is_running(resource, name) && self.exits.watch(resource, name).is_some() {
+            self.silencer.note_new_container(&resource.name);
+        }
         self.exits.reattach(resource, name);
         let trouble = node.trouble(name, PROBE_TIMEOUT).unwrap_or_else(|e| {
             tracing::debug!(resource = %resource.name, "cannot check {name}: {}", e.chain());

@@ -1,21 +1,27 @@
-//! Takes a store's containers off the network at its deadlines, even if the supervisor has stalled.
+//! Enforces a store's deadlines even if the supervisor has stalled: hands that of the isolation to the kernel, and kills
+//! the containers at the other one.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use ha_failover::Resource;
-use ha_node::node::silence::{isolate, reconnect, silence};
+use ha_node::node::silence::{
+    PeerSockets, announce_containers, gate_containers, open_gate, set_gate, silence,
+};
 use tracing::{info, warn};
 
+use super::catalog::Entry;
 use crate::error::Result;
 use crate::host::{Deadlines, Input, Name};
 use crate::runtime::{Notify, locked, now, spawn};
 use crate::workers::Workers;
 
-/// How often an overdue store is searched for containers that have started since.
+/// The pause before a step is repeated. An overdue store is searched that often for containers that have started since.
 const REPEAT: Duration = Duration::from_millis(500);
+
+/// The pause after a search for DRBD's sockets has failed, as it always does with a transport other than TCP.
+const SOCKET_RETRY: Duration = Duration::from_secs(10);
 
 /// A sleep does not count the time for which the machine is suspended.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
@@ -23,16 +29,10 @@ const MAX_SLEEP: Duration = Duration::from_secs(1);
 /// Has one step running at a time.
 #[derive(Default)]
 struct Lane {
-    deadline: Option<Duration>,
     not_before: Duration,
 }
 
 impl Lane {
-    /// Its deadline, if that has passed.
-    fn overdue(&self, now: Duration) -> Option<Duration> {
-        self.deadline.filter(|at| now >= *at)
-    }
-
     fn begin(&mut self, now: Duration) -> bool {
         let is_free = now >= self.not_before;
         if is_free {
@@ -43,45 +43,76 @@ impl Lane {
 }
 
 struct Timer {
-    resource: Arc<Resource>,
-    /// It does not wait for `isolation`, which a lock in the kernel can block.
+    entry: Arc<Entry>,
+    deadlines: Deadlines,
+    /// The sockets of [`Deadlines::connection`], once they are found.
+    sockets: Option<PeerSockets>,
+    /// The kernel has the current deadline.
+    is_gate_set: bool,
+    /// A container may have started that is not behind the gate.
+    has_new_containers: bool,
+    was_isolated: bool,
+    /// Each lane can block in the kernel, and must not delay the others.
     kill: Lane,
-    isolation: Lane,
-    /// The containers may be off the network, also by the work of an earlier process.
-    is_isolated: bool,
+    gating: Lane,
+    socket_search: Lane,
     logged: String,
 }
 
 #[derive(Clone, Copy)]
 enum Step {
     Kill(Duration),
-    Isolate(Duration),
-    Reconnect,
+    Gate,
+    FindSockets(u64),
 }
 
 impl Timer {
     fn due_steps(&mut self, now: Duration) -> impl Iterator<Item = Step> + use<> {
-        let kill = self.kill.overdue(now).filter(|_| self.kill.begin(now));
-        let other = match self.isolation.overdue(now) {
-            Some(at) => Some(Step::Isolate(at)),
-            None if self.is_isolated => Some(Step::Reconnect),
-            None => None,
-        };
-        let other = other.filter(|_| self.isolation.begin(now));
-        kill.map(Step::Kill).into_iter().chain(other)
+        let kill = (self.deadlines.silence).filter(|at| now >= *at && self.kill.begin(now));
+        let needs_gating = (self.deadlines.isolate)
+            .is_some_and(|at| (self.has_new_containers || now >= at) && self.gating.begin(now));
+        self.has_new_containers &= !needs_gating;
+        let connection = (self.deadlines.connection)
+            .filter(|_| self.sockets.is_none() && self.socket_search.begin(now));
+        let steps = [
+            kill.map(Step::Kill),
+            needs_gating.then_some(Step::Gate),
+            connection.map(Step::FindSockets),
+        ];
+        steps.into_iter().flatten()
     }
 
     fn sleep(&self, now: Duration) -> Duration {
-        let deadlines = [self.kill.deadline, self.isolation.deadline];
-        let repeats = self.is_isolated.then_some(Duration::ZERO);
-        let times = deadlines.into_iter().flatten().chain(repeats);
-        let left = times.map(|at| at.checked_sub(now).unwrap_or(REPEAT / 2));
+        let times = [self.deadlines.silence, self.deadlines.isolate].into_iter();
+        let left = times
+            .flatten()
+            .map(|at| at.checked_sub(now).unwrap_or(REPEAT / 2));
         left.fold(MAX_SLEEP, Duration::min)
+    }
+
+    fn update_gate(&mut self) {
+        let resource = &self.entry.resource;
+        let result = match self.deadlines.isolate {
+            Some(at) => set_gate(resource, at, self.sockets),
+            None => open_gate(resource),
+        };
+        self.is_gate_set = result.is_ok();
+        if let Err(e) = result {
+            self.warn_once(format!("cannot give the client lease to the kernel: {e}"));
+        }
+    }
+
+    fn warn_once(&mut self, text: String) {
+        if self.logged != text {
+            warn!(resource = %self.entry.resource.name, "{text}");
+            self.logged = text;
+        }
     }
 }
 
 type Timers = Arc<Mutex<BTreeMap<Name, Timer>>>;
 
+#[derive(Clone)]
 pub(super) struct Silencer {
     timers: Timers,
     thread: Thread,
@@ -98,7 +129,7 @@ impl Silencer {
                     for step in timer.due_steps(now) {
                         let run = Run {
                             name: name.clone(),
-                            resource: Arc::clone(&timer.resource),
+                            entry: Arc::clone(&timer.entry),
                             timers: Arc::clone(&own),
                             notify: Arc::clone(&notify),
                         };
@@ -115,30 +146,66 @@ impl Silencer {
         })
     }
 
-    pub(super) fn set(&self, name: &Name, resource: &Arc<Resource>, deadlines: Deadlines) {
+    pub(super) fn set(&self, name: &Name, entry: &Arc<Entry>, deadlines: Deadlines) {
         let mut timers = locked(&self.timers);
         let timer = timers.entry(name.clone()).or_insert_with(|| Timer {
-            resource: Arc::clone(resource),
+            entry: Arc::clone(entry),
+            deadlines: Deadlines::default(),
+            sockets: None,
+            is_gate_set: false,
+            has_new_containers: true,
+            was_isolated: false,
             kill: Lane::default(),
-            isolation: Lane::default(),
-            is_isolated: (resource.automatic.iter()).any(|it| !it.client_lease.is_zero()),
+            gating: Lane::default(),
+            socket_search: Lane::default(),
             logged: String::new(),
         });
-        let before = timer.sleep(now());
-        timer.resource = Arc::clone(resource);
-        (timer.kill.deadline, timer.isolation.deadline) = (deadlines.silence, deadlines.isolate);
+        let sleep_before = timer.sleep(now());
+        let before = std::mem::replace(&mut timer.deadlines, deadlines);
+        timer.entry = Arc::clone(entry);
+        timer.has_new_containers |= deadlines.isolate.is_none();
+        timer
+            .sockets
+            .take_if(|_| before.connection != deadlines.connection);
         if deadlines.isolate.or(deadlines.silence).is_none() {
             timer.logged.clear();
         }
-        if timer.sleep(now()) < before {
+        let gate = |it: Deadlines| (it.isolate, it.connection);
+        if !timer.is_gate_set || gate(before) != gate(deadlines) {
+            timer.update_gate();
+        }
+        if timer.was_isolated && deadlines.isolate.is_none_or(|at| now() < at) {
+            timer.was_isolated = false;
+            info!(resource = %name, "the isolation has ended");
+            announce_containers(&entry.resource);
+        }
+        let has_work = before.connection != deadlines.connection
+            || (before.isolate.is_none() && deadlines.isolate.is_some());
+        if has_work || timer.sleep(now()) < sleep_before {
             self.thread.unpark();
+        }
+    }
+
+    /// Has the store's containers put behind its gate, within a second.
+    pub(super) fn note_new_container(&self, store: &str) {
+        if let Some(timer) = locked(&self.timers).get_mut(store) {
+            timer.has_new_containers = true;
+        }
+    }
+
+    /// Opens the gates for good, because the agent exits in order. Containers that are due to be isolated stay so.
+    pub(super) fn close(self) {
+        for timer in locked(&self.timers).values_mut() {
+            if timer.deadlines.isolate.take_if(|at| now() < *at).is_some() {
+                timer.update_gate();
+            }
         }
     }
 }
 
 struct Run {
     name: Name,
-    resource: Arc<Resource>,
+    entry: Arc<Entry>,
     timers: Timers,
     notify: Notify,
 }
@@ -150,49 +217,72 @@ impl Run {
                 self.kill(deadline, "this node must step down");
                 self.update(|timer| timer.kill.not_before = now() + REPEAT);
             }
-            Step::Isolate(deadline) => {
-                self.update(|timer| timer.is_isolated = true);
-                match isolate(&self.resource) {
-                    Ok(()) => (self.notify)(Input::OffNetwork(self.name.clone(), deadline)),
-                    Err(e) => self.kill(deadline, &format!("{e}, so it cannot be isolated")),
-                }
-                self.update(|timer| timer.isolation.not_before = now() + REPEAT);
+            Step::Gate => {
+                self.gate();
+                self.update(|timer| timer.gating.not_before = now() + REPEAT);
             }
-            Step::Reconnect => {
-                let result = reconnect(&self.resource);
-                match &result {
-                    Ok(true) => {
-                        info!(resource = %self.name, "the containers are on the network again")
-                    }
-                    Ok(false) => {}
-                    Err(e) => self.warn_once(format!("a container stays off the network: {e}")),
-                }
+            Step::FindSockets(connection) => {
+                let sockets = self
+                    .entry
+                    .with_node(|node| node.peer_sockets())
+                    .ok()
+                    .flatten();
                 self.update(|timer| {
-                    timer.is_isolated = result.is_err();
-                    timer.isolation.not_before = result.map_or(now() + REPEAT, |_| Duration::ZERO);
+                    let is_current = timer.deadlines.connection == Some(connection);
+                    let has_failed = is_current && sockets.is_none();
+                    timer.socket_search.not_before = now()
+                        + if has_failed {
+                            SOCKET_RETRY
+                        } else {
+                            Duration::ZERO
+                        };
+                    if is_current {
+                        timer.sockets = sockets;
+                        timer.update_gate();
+                    }
                 });
             }
         }
     }
 
+    fn gate(&self) {
+        let mut obstacle = gate_containers(&self.entry.resource)
+            .err()
+            .map(|e| e.to_string());
+        let (mut overdue, mut is_connected) = (None, false);
+        self.update(|timer| {
+            if !timer.is_gate_set {
+                obstacle = Some("the kernel does not have the deadline".into());
+            }
+            overdue = timer.deadlines.isolate.filter(|at| now() >= *at);
+            is_connected = timer.sockets.is_some();
+            timer.was_isolated |= overdue.is_some() && !is_connected;
+            if let Some(why) = obstacle.as_ref().filter(|_| overdue.is_none()) {
+                timer.warn_once(format!("{why}, so an isolation would kill the containers"));
+            }
+        });
+        (self.notify)(Input::Gated(self.name.clone(), obstacle.is_none()));
+        match (overdue, obstacle) {
+            (Some(deadline), Some(why)) => {
+                self.kill(deadline, &format!("{why}, so it cannot be isolated"));
+            }
+            (Some(deadline), None) if !is_connected => {
+                (self.notify)(Input::OffNetwork(self.name.clone(), deadline));
+            }
+            _ => {}
+        }
+    }
+
     fn kill(&self, deadline: Duration, why: &str) {
-        let done = silence(&self.resource, Duration::ZERO);
+        let done = silence(&self.entry.resource, Duration::ZERO);
         if !done.is_empty() {
-            self.warn_once(format!("{why}; {done}"));
+            self.update(|timer| timer.warn_once(format!("{why}; {done}")));
         }
         if !done.containers.is_empty() {
             (self.notify)(Input::Silenced(self.name.clone()));
         }
         if done.errors.is_empty() {
             (self.notify)(Input::OffNetwork(self.name.clone(), deadline));
-        }
-    }
-
-    fn warn_once(&self, text: String) {
-        let mut is_new = false;
-        self.update(|timer| is_new = std::mem::replace(&mut timer.logged, text.clone()) != text);
-        if is_new {
-            warn!(resource = %self.name, "{text}");
         }
     }
 

@@ -118,13 +118,24 @@ struct Driver {
     timeout: Duration,
     /// The driver takes shorter timeouts without rounding them up.
     exact: bool,
-    /// A shorter timeout is in force.
-    shortened: bool,
+    /// The last other timeout that was requested, and whether the driver has taken it.
+    other_timeout: Option<(Duration, bool)>,
     /// The device has stopped working since it was opened.
     feed_error: Option<String>,
 }
 
 impl Driver {
+    fn keep_alive(&mut self) {
+        let Some(device) = &mut self.device else {
+            return;
+        };
+        let error = device.feed().err().map(|e| e.to_string());
+        if let Some(e) = error.as_ref().filter(|_| self.feed_error != error) {
+            warn!("watchdog: {e}");
+        }
+        self.feed_error = error;
+    }
+
     fn close(&mut self) {
         let Some(device) = self.device.take() else {
             return;
@@ -166,7 +177,7 @@ impl Device for Driver {
                         .set_timeout(wanted)
                         .is_ok_and(|actual| actual == wanted)
                 });
-        (self.timeout, self.shortened) = (timeout, false);
+        (self.timeout, self.other_timeout) = (timeout, None);
         let why = match device.set_timeout(timeout) {
             Err(e) => e.to_string(),
             Ok(actual) if actual.is_zero() || actual > timeout => format!(
@@ -193,34 +204,27 @@ impl Device for Driver {
     }
 
     fn feed(&mut self) {
-        let Some(device) = &mut self.device else {
-            return;
-        };
-        if self.shortened {
-            self.shortened = !device
-                .set_timeout(self.timeout)
-                .is_ok_and(|actual| actual == self.timeout);
+        if let Some(device) = &mut self.device
+            && self.other_timeout.is_some()
+            && (device.set_timeout(self.timeout)).is_ok_and(|actual| actual == self.timeout)
+        {
+            self.other_timeout = None;
         }
-        let error = device.feed().err().map(|e| e.to_string());
-        if let Some(e) = error.as_ref().filter(|_| self.feed_error != error) {
-            warn!("watchdog: {e}");
-        }
-        self.feed_error = error;
+        self.keep_alive();
     }
 
-    fn feed_for(&mut self, timeout: Duration) {
-        if self.exact
-            && let Some(device) = &mut self.device
-        {
-            self.shortened = true;
-            // After a failure the device fires early, which is safe.
-            if device
-                .set_timeout(timeout)
-                .is_ok_and(|actual| actual <= timeout)
-            {
-                let _ = device.feed();
-            }
+    fn feed_for(&mut self, timeout: Duration) -> bool {
+        let Some(device) = self.device.as_mut().filter(|_| self.exact) else {
+            return false;
+        };
+        // After a failure the device fires early, which is safe.
+        let is_set = self.other_timeout == Some((timeout, true))
+            || (device.set_timeout(timeout)).is_ok_and(|actual| actual == timeout);
+        self.other_timeout = Some((timeout, is_set));
+        if is_set {
+            self.keep_alive();
         }
+        is_set
     }
 
     fn note(&mut self, armed: &Armed) {

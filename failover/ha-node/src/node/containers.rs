@@ -342,6 +342,7 @@ impl Operation<'_> {
                 )))
             }
             Ok(Outcome::Done(())) => {
+                super::silence::adopt(self.resource, &container);
                 // A rollback has no announce step, and neither has the resumption of an operation that is killed here.
                 let announced = container.announce(&[]);
                 let problem = announced.err().map(|e| format!("; {}", chain(&e)));

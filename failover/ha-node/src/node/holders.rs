@@ -14,6 +14,7 @@ use crate::node::Node;
 use crate::node::cgroup::{self, ContainerCgroups};
 use crate::node::host_snapshot::HostSnapshot;
 use ha_core::model::facts::ContainerFacts;
+use node_ops::process::parent;
 
 /// A process that started so recently may end soon.
 const YOUNG: Duration = Duration::from_secs(10);
@@ -180,14 +181,6 @@ pub(super) fn namespace(pid: u32, kind: &str) -> Option<std::path::PathBuf> {
 fn has_ended(pid: u32) -> bool {
     fs::read_link(format!("/proc/{pid}/ns/mnt"))
         .is_err_and(|error| matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH)))
-}
-
-fn parent(pid: u32) -> Option<u32> {
-    let status = bounded_read::read_to_string(format!("/proc/{pid}/status"), Limit::KERNEL).ok()?;
-    status
-        .lines()
-        .find_map(|line| line.strip_prefix("PPid:"))
-        .and_then(|rest| rest.trim().parse().ok())
 }
 
 #[cfg(test)]

@@ -2,11 +2,12 @@
 //!
 //! This is the last resort of a node that must step down. It works through `/proc`, the cgroup tree
 //! and netlink, so a suspended store, a busy mount and a failed system disk do not hold it up.
-//! Only [`isolate`] can be undone. The store stays mounted, and processes of the host are left alone.
+//! Only [`set_gate`] can be undone. The store stays mounted, and processes of the host are left alone.
 
 mod find;
 mod isolation;
 mod mounted;
+mod origins;
 mod resident;
 mod timer;
 
@@ -25,7 +26,9 @@ use node_ops::{links, netns};
 use find::{Container, Search};
 use ha_core::error::chain;
 use ha_core::placement::Resource;
-pub use isolation::{isolate, reconnect};
+pub use isolation::{
+    PeerSockets, adopt, announce_containers, gate_containers, open_gate, set_gate,
+};
 pub use resident::stay_resident;
 pub use timer::Timer;
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 use drbd_nl::{Minor, Operation as DrbdOperation};
 use lxc_rs::{ConfigFile, Container, LxcPath, State};
 use node_ops::holders::Holder;
+use node_ops::process;
 
 use super::Node;
 use super::step::{MIN_TIMEOUT, Performed, Retry, failed};
@@ -255,7 +256,7 @@ impl Monitor {
     fn init(&self) -> Option<u32> {
         let entries = fs::read_dir("/proc").ok()?.flatten();
         let mut pids = entries.filter_map(|e| e.file_name().to_str()?.parse().ok());
-        pids.find(|pid| sys::parent(*pid) == Some(self.pid))
+        pids.find(|pid| process::parent(*pid) == Some(self.pid))
     }
 
     /// The signal that liblxc would send: `lxc.signal.halt`, else systemd's if init blocks that,
@@ -267,7 +268,7 @@ impl Monitor {
             .and_then(|name| sys::signal_number(name.to_str()?));
         let systemd = libc::SIGRTMIN() + 3;
         let blocked =
-            sys::status(init, "SigBlk:").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
+            process::status(init, "SigBlk").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
         let awaited = blocked.is_some_and(|mask| mask & (1 << (systemd - 1)) != 0);
         named.unwrap_or(if awaited { systemd } else { libc::SIGPWR })
     }

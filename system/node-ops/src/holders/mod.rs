@@ -17,7 +17,8 @@ use std::path::{Path, PathBuf};
 
 use self::processes::{Process, Sought};
 use crate::error::{Error, ErrorKind, Result};
-use crate::mounts::{DeviceNumber, Mount, NamespaceTable, all_namespaces, block_device, unescape};
+use crate::mounts::{DeviceNumber, Mount, NamespaceTable, block_device, namespaces_of, unescape};
+use crate::process;
 use bounded_read::Limit;
 
 pub use crate::holder::{By, Holder, LxcMonitor, MountHolder, ProcessHolder, Relation, Use};
@@ -46,9 +47,25 @@ impl Look {
     ///
     /// `CAP_SYS_PTRACE` for the processes of other users, which are otherwise skipped.
     pub fn new() -> Result<Self> {
+        Self::at_processes(&process::all()?)
+    }
+
+    /// Leaves out the processes that were sent SIGKILL, and the mount namespaces that have no others. Reading those can
+    /// wait for the same suspended file system as they do.
+    ///
+    /// # Errors
+    ///
+    /// As [`Look::new`].
+    pub fn without_killed() -> Result<Self> {
+        let mut pids = process::all()?;
+        pids.retain(|pid| !process::is_killed(*pid));
+        Self::at_processes(&pids)
+    }
+
+    fn at_processes(pids: &[u32]) -> Result<Self> {
         Ok(Look {
-            tables: all_namespaces()?,
-            processes: processes::all()?,
+            tables: namespaces_of(pids)?,
+            processes: Vec::from_iter(pids.iter().copied().filter_map(processes::look_at)),
             loops: loops()?,
             swaps: swaps()?,
         })
@@ -560,7 +577,7 @@ mod tests {
         }
         let (walk, asked) = (looked - begun, (reads() - looked) / 100);
         // For each process at least its mount table, name and command line.
-        let processes = crate::process::all().unwrap().len() as u64;
+        let processes = process::all().unwrap().len() as u64;
         assert!(
             walk > processes && asked < processes,
             "{walk} {asked} {processes}"

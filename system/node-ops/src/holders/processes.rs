@@ -14,10 +14,8 @@ use bounded_read::Limit;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 
-use crate::error::Result;
 use crate::holder::{By, Holder, LxcMonitor, ProcessHolder, Use};
 use crate::mounts::{DeviceNumber, fdinfo_mount_id, mount_id};
-use crate::process;
 
 /// What to look for in processes.
 pub(super) struct Sought {
@@ -125,13 +123,8 @@ impl Open {
     }
 }
 
-/// All processes. One that ends meanwhile is skipped, and one that may not be
-/// inspected has no entries.
-pub(super) fn all() -> Result<Vec<Process>> {
-    Ok(process::all()?.into_iter().filter_map(look_at).collect())
-}
-
-fn look_at(pid: u32) -> Option<Process> {
+/// `None` if the process has ended. One that may not be inspected has no entries.
+pub(super) fn look_at(pid: u32) -> Option<Process> {
     let dir = PathBuf::from(format!("/proc/{pid}"));
     // A thread of the kernel, of which file systems and DRBD have many, or a process that has ended: nothing is open.
     if fs::read_link(dir.join("exe")).is_err_and(|error| error.kind() == ErrorKind::NotFound) {

@@ -7,7 +7,7 @@
 //! is made.
 
 mod blackhole;
-mod socket;
+pub(crate) mod socket;
 mod types;
 mod vlans;
 pub(crate) mod wire;

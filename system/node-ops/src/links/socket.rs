@@ -72,9 +72,21 @@ pub(crate) fn dump<T>(
     part: Rtm,
     read: fn(&[u8]) -> Option<T>,
 ) -> Result<Vec<T>> {
+    query(op, kind, NlmF::DUMP, payload, part, read)
+}
+
+/// As [`dump`], but with `NlmF::ACK` it requests a single object.
+pub(crate) fn query<T>(
+    op: &'static str,
+    kind: Rtm,
+    flags: NlmF,
+    payload: impl Size + ToBytes,
+    part: Rtm,
+    read: fn(&[u8]) -> Option<T>,
+) -> Result<Vec<T>> {
     let target = "all";
     let fail = |errno| Error::os(op, target, errno);
-    let request = wire::request(kind, NlmF::DUMP, payload, SEQUENCE);
+    let request = wire::request(kind, flags, payload, SEQUENCE);
     for _ in 0..DUMP_TRIES {
         let socket = open().map_err(fail)?;
         send(&socket, &request).map_err(fail)?;

@@ -235,6 +235,14 @@ pub(crate) fn read_link(body: &[u8]) -> Option<Link> {
     Some(link)
 }
 
+/// The ID of the namespace that has the peer of a link, if that is another one.
+pub(crate) fn read_peer_namespace(body: &[u8]) -> Option<i32> {
+    let message: Ifinfomsg = read(body).ok()?;
+    let mut attrs = message.rtattrs().iter();
+    let id = attrs.find(|attr| *attr.rta_type() == Ifla::LinkNetnsid)?;
+    id.get_payload_as().ok()
+}
+
 /// `None` if it lacks a part. `Some(None)` if it is not an IP address.
 #[expect(clippy::option_option, reason = "two answers that differ")]
 pub(crate) fn read_address(body: &[u8]) -> Option<Option<(u32, Cidr)>> {

@@ -28,4 +28,4 @@ pub use verbs::{
 };
 
 pub(crate) use mount::block_device;
-pub(crate) use table::{fdinfo_mount_id, mount_id};
+pub(crate) use table::{fdinfo_mount_id, mount_id, namespaces_of};

@@ -71,6 +71,11 @@ pub struct NamespaceTable {
 ///
 /// As [`table`].
 pub fn all_namespaces() -> Result<Vec<NamespaceTable>> {
+    namespaces_of(&crate::process::all()?)
+}
+
+/// The tables of the caller's namespace and of those of `pids`.
+pub(crate) fn namespaces_of(pids: &[u32]) -> Result<Vec<NamespaceTable>> {
     let own = Path::new("/proc/self/ns/mnt");
     let own_namespace = fs::metadata(own)
         .map_err(Error::path("read mount table", own))?
@@ -82,7 +87,7 @@ pub fn all_namespaces() -> Result<Vec<NamespaceTable>> {
         mounts: table()?,
     }];
     let mut seen = HashSet::from([own_namespace]);
-    for pid in crate::process::all()? {
+    for &pid in pids {
         // Reading the link needs fewer permissions than following it; without
         // either, the process is skipped.
         let Ok(namespace) = fs::metadata(format!("/proc/{pid}/ns/mnt")) else {

@@ -6,7 +6,7 @@
 //! the node. The host enforces them even if the supervisor stalls.
 //!
 //! While the lease is in force, `silence` or `reset` is lifted only after the host has confirmed
-//! that the containers are off the network. The deadlines are postponed only at the agent's start,
+//! that the containers are off the network, or that the kernel will take them off. The deadlines are postponed only at the agent's start,
 //! while the state machine asks etcd about a lease that has already ended.
 
 use std::time::Duration;
@@ -17,8 +17,10 @@ use ha_failover::facts::Drbd;
 use ha_failover::placement::Watchdog;
 
 use super::state::{EtcdEngine, ServicePhase, StopUrgency};
+use crate::feeder::PATIENT_TIMEOUT;
 use crate::host::Operation;
 use crate::supervisor::kernel;
+use crate::supervisor::node::next_multiple;
 use crate::supervisor::service::Service;
 
 /// How long before the end of the lease the containers are killed.
@@ -28,6 +30,9 @@ const CONTAINER_KILL_LEAD_TIME: Duration = Duration::from_secs(1);
 /// the lease's safety margin covers the delay. The watchdog's timeout leaves the same time to feed
 /// the watchdog after a reading.
 const READING_AGE_ALLOWANCE: Duration = Duration::from_millis(500);
+
+/// How often the reset of a store that fails closed is postponed.
+const RESET_STEP: Duration = Duration::from_secs(5);
 
 impl EtcdEngine {
     /// Updates from the kernel's settings how long DRBD takes to detect a lost peer. That time
@@ -69,10 +74,21 @@ impl EtcdEngine {
         let isolate_at = if stays_isolated_without_record {
             service.deadlines.isolate
         } else {
+            let is_unrivalled = (self.state_machine.iter()).any(|it| !it.may_have_successor());
             self.isolation_deadline(service)
                 .filter(|_| service.is_primary)
+                .map(|at| if is_unrivalled { Duration::MAX } else { at })
         };
         service.deadlines.isolate = isolate_at;
+        // A client lease is offered only while a connection counts as a renewal (rule 5).
+        let offers_lease = isolate_at.is_some() && self.offered_client_lease(service).is_some();
+        let is_connected = offers_lease && !self.drbd_view.connected.is_empty();
+        service.deadlines.connection = is_connected.then_some(self.drbd_view.losses);
+        service.deadlines.fails_closed = offers_lease
+            && service.is_gated
+            && self.stop_urgency == StopUrgency::None
+            && !(self.is_draining || service.containers_killed)
+            && !(service.forced_recovery_active || service.is_evicting());
         self.is_isolated = isolate_at.is_some_and(|at| now >= at);
         let [isolation_is_enforced, _] = service.isolation_and_kill_are_enforced();
         service.status.isolated = self.is_isolated && isolation_is_enforced;
@@ -116,6 +132,12 @@ impl EtcdEngine {
                 .saturating_sub(CONTAINER_KILL_LEAD_TIME),
         });
         let [isolation_is_enforced, kill_is_enforced] = service.isolation_and_kill_are_enforced();
+        if service.deadlines.fails_closed {
+            // The reset then only ends a hang that a restart of the agent has not cured.
+            let reset_at = next_multiple(now, RESET_STEP) + RESET_STEP + PATIENT_TIMEOUT;
+            service.use_watchdog(timeout, Some(reset_at));
+            service.deadlines.silence = None;
+        }
         if isolation_is_enforced && self.stop_urgency == StopUrgency::None {
             service.deadlines.silence = None;
         }

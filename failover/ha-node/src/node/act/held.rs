@@ -7,7 +7,7 @@ use std::time::Duration;
 use drbd_nl::{Minor, Operation as DrbdOperation};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use node_ops::holders::{self, Holder, ProcessHolder, Use};
+use node_ops::holders::{Holder, Look, ProcessHolder, Use};
 
 use crate::node::Operation;
 use crate::node::drbd::outcome;
@@ -98,7 +98,7 @@ impl Operation<'_> {
         let mut of_host = Vec::new();
         loop {
             let mut alive = Vec::new();
-            for (of, process) in self.who_holds()? {
+            for (of, process) in self.who_holds(Look::without_killed())? {
                 let dies = of == Of::Container || (on_host && of == Of::Host);
                 if dies && !killed.contains(&process.pid) {
                     alive.push(process.pid);
@@ -129,7 +129,7 @@ impl Operation<'_> {
     /// Waits until no process and no monitor of a container holds the store.
     pub(super) fn await_end(&self, mut limit: Retry) -> Performed {
         loop {
-            let holders = self.who_holds()?;
+            let holders = self.who_holds(Look::new())?;
             let Some((_, process)) = holders.into_iter().find(|(of, _)| *of != Of::Host) else {
                 return Ok(Done::now());
             };
@@ -144,10 +144,11 @@ impl Operation<'_> {
     }
 
     /// The processes that hold the store.
-    fn who_holds(&self) -> Performed<Vec<(Of, ProcessHolder)>> {
+    fn who_holds(&self, look: node_ops::Result<Look>) -> Performed<Vec<(Of, ProcessHolder)>> {
         let own = std::process::id();
         let here = namespace(own, "pid");
-        let holders = holders::of_mount(&self.resource.mount).map_err(|e| host(&e))?;
+        let holders = look.and_then(|look| look.of_mount(&self.resource.mount));
+        let holders = holders.map_err(|e| host(&e))?;
         let of = |process: &ProcessHolder| {
             // A process without a namespace has ended.
             let there = namespace(process.pid, "pid")?;

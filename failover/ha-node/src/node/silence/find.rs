@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use bounded_read::Limit;
-use node_ops::mounts::{self, DeviceNumber};
+use node_ops::mounts::DeviceNumber;
 
 use super::mounted::{self, Mounted};
+use super::origins::{self, lxcpath_in_title};
 use crate::node::cgroup::{PAYLOAD, payload};
 use ha_core::placement::Resource;
 
@@ -41,9 +42,9 @@ pub(super) fn is_running(pid: u32) -> bool {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Search {
-    /// By root file system, which finds the usual containers from the kernel's tables alone.
+    /// By root file system and by the [`origins`] that are known, which reads only the kernel's tables.
     Roots,
-    /// Also by the lxcpath of the monitor, and by the upper directory of an overlay. Both can wait for a disk.
+    /// Also looks up the other origins, which can wait for a disk.
     Monitors,
 }
 
@@ -71,11 +72,14 @@ pub(super) fn containers(resource: &Resource, search: Search) -> io::Result<Vec<
         let mut roots = mounted::table_of(pid).unwrap_or_default();
         roots.retain(|mount| mount.point == Path::new("/"));
         let is_in_store = |root: &Mounted| store.is_some_and(|store| store.device == root.device);
-        let is_overlay = |root: &Mounted| root.fs_type == "overlay";
-        let belongs_to_store = roots.iter().any(is_in_store)
-            || (search == Search::Monitors
-                && (is_monitor_in(process.parent, resource, &paths)
-                    || (roots.iter().any(is_overlay) && overlay_writes_to(pid, &paths))));
+        let is_from_store = || match search {
+            Search::Roots => (origins::known(pid).into_iter().flatten())
+                .any(|origin| paths.iter().any(|path| origin.starts_with(path))),
+            Search::Monitors => origins::look_up(pid).iter().any(|origin| {
+                paths.iter().any(|path| origin.starts_with(path)) || resource.is_in_store(origin)
+            }),
+        };
+        let belongs_to_store = roots.iter().any(is_in_store) || is_from_store();
         if !belongs_to_store {
             continue;
         }
@@ -145,7 +149,7 @@ fn is_start_in(pid: u32, resource: &Resource) -> bool {
     let by_helper = cmdline.strip_prefix(b"lxc-rs-helper\0start\0");
     let lxcpath = by_helper
         .and_then(|rest| rest.split(|&b| b == 0).next())
-        .or_else(|| lxcpath(&cmdline));
+        .or_else(|| lxcpath_in_title(&cmdline));
     lxcpath.is_some_and(|lxcpath| is_below(lxcpath, &[&resource.mount, &resource.lxcpath]))
 }
 
@@ -223,35 +227,6 @@ fn store<'a>(table: &'a [Mounted], point: &Path) -> Option<&'a Mounted> {
     at(point).or_else(|| at(&fs::canonicalize(point).ok()?))
 }
 
-/// Whether the root file system of a process is an overlay whose upper directory is below one of `paths`.
-fn overlay_writes_to(pid: u32, paths: &[&Path]) -> bool {
-    let table = mounts::table_of(pid).unwrap_or_default();
-    let mut roots = table.iter().filter(|m| m.mount_point == Path::new("/"));
-    roots.any(|root| {
-        let mut options = root.super_options.as_bytes().split(|&b| b == b',');
-        let upper = options.find_map(|option| option.strip_prefix(b"upperdir="));
-        upper.is_some_and(|upper| is_below(upper, paths))
-    })
-}
-
-/// Whether a process is the monitor of a container that is defined in the store. This finds
-/// containers that are still starting, that have their root elsewhere, or whose store was unmounted
-/// lazily.
-fn is_monitor_in(pid: u32, resource: &Resource, paths: &[&Path]) -> bool {
-    let cmdline =
-        bounded_read::read(format!("/proc/{pid}/cmdline"), Limit::KERNEL).unwrap_or_default();
-    lxcpath(&cmdline).is_some_and(|lxcpath| {
-        is_below(lxcpath, paths) || resource.is_in_store(Path::new(OsStr::from_bytes(lxcpath)))
-    })
-}
-
-/// The lxcpath in the title `[lxc monitor] LXCPATH NAME`.
-fn lxcpath(cmdline: &[u8]) -> Option<&[u8]> {
-    let title = cmdline.split(|&b| b == 0).next()?;
-    let rest = title.strip_prefix(b"[lxc monitor] ")?;
-    rest.rsplitn(2, |&b| b == b' ').nth(1)
-}
-
 fn is_below(path: &[u8], parents: &[&Path]) -> bool {
     let path = Path::new(OsStr::from_bytes(path));
     parents.iter().any(|parent| path.starts_with(parent))
@@ -271,7 +246,7 @@ mod tests {
         ] {
             let is_ours = |path| is_below(path, &[Path::new("/srv/store1")]);
             assert_eq!(
-                lxcpath(title.as_bytes()).is_some_and(is_ours),
+                lxcpath_in_title(title.as_bytes()).is_some_and(is_ours),
                 ours,
                 "{title}"
             );

@@ -1,100 +1,165 @@
-//! Takes containers off the network in a way that can be undone: their processes keep running.
+//! Keeps a store's containers behind a [gate](node_ops::gate), which takes them off the network at a deadline. Their
+//! processes keep running.
 
-use lxc_rs::{Container as LxcContainer, LxcPath};
-use node_ops::{links, netns};
+use std::sync::OnceLock;
+use std::time::Duration;
 
-use super::find::{self, Container, Search};
+use lxc_rs::{Container, LxcPath};
+use node_ops::gate::Gates;
+use node_ops::tcp::{self, Connection};
+
+use super::find::{self, Search};
+use super::origins;
+use crate::node::Node;
+use crate::node::holders::namespace;
 use ha_core::error::{Error, ErrorKind, Result, chain};
-use ha_core::placement::Resource;
+use ha_core::placement::{Resource, fnv1a};
 
-/// Makes all containers that run from the store of `resource` drop the frames that they send, until [`reconnect`].
-/// Blocks while another task holds the kernel's lock for network configuration.
+static GATES: OnceLock<Gates> = OnceLock::new();
+
+/// The two sockets of a DRBD connection.
+pub type PeerSockets = [Connection; 2];
+
+fn gates() -> Result<&'static Gates> {
+    if let Some(gates) = GATES.get() {
+        return Ok(gates);
+    }
+    let gates = Gates::find_or_create().map_err(|error| failure(chain(&error)))?;
+    Ok(GATES.get_or_init(|| gates))
+}
+
+/// `None` if no agent has set a deadline, which it also cannot do on a kernel without gates.
+fn existing_gates() -> Option<&'static Gates> {
+    GATES.get().or_else(|| {
+        let gates = Gates::find().ok()??;
+        Some(GATES.get_or_init(|| gates))
+    })
+}
+
+fn failure(why: String) -> Error {
+    Error::new(ErrorKind::Observe, why)
+}
+
+/// Lets the containers send until `deadline` after the boot, and afterwards while `sockets` are connected. This never
+/// blocks. Only one thread of the agent may call it.
 ///
 /// # Errors
 ///
-/// If a container may still answer: it shares its network namespace, or has a queueing discipline of its own.
+/// If the kernel has no gates.
 ///
 /// # Privileges
 ///
-/// Root.
-pub fn isolate(resource: &Resource) -> Result<()> {
-    for container in running(resource, Search::Roots)? {
-        // The second search may block, so it must not delay these. It reports their failures.
-        let _ = each_link(&container, links::block_sending);
-    }
-    for container in running(resource, Search::Monitors)? {
+/// Root, as for the other functions of gates.
+pub fn set_gate(
+    resource: &Resource,
+    deadline: Duration,
+    sockets: Option<PeerSockets>,
+) -> Result<()> {
+    let result = gates()?.set_deadline(fnv1a(&resource.name), deadline, sockets);
+    result.map_err(|error| failure(chain(&error)))
+}
+
+/// Removes the deadline of [`set_gate`], also that of another process. This never blocks.
+///
+/// # Errors
+///
+/// None is known.
+pub fn open_gate(resource: &Resource) -> Result<()> {
+    let result = existing_gates().map(|gates| gates.clear_deadline(fnv1a(&resource.name)));
+    result
+        .unwrap_or(Ok(()))
+        .map_err(|error| failure(chain(&error)))
+}
+
+/// Puts all containers that run from the store behind its gate, whether the placement lists them or not. Blocks while
+/// another task holds the kernel's lock for network configuration.
+///
+/// # Errors
+///
+/// If a container may answer after the deadline, for example because it shares its network namespace.
+pub fn gate_containers(resource: &Resource) -> Result<()> {
+    let gates = existing_gates().ok_or_else(|| failure("the kernel has no gates".into()))?;
+    let containers = find::containers(resource, Search::Monitors)
+        .map_err(|error| failure(format!("cannot read /proc: {error}")))?;
+    let mut result = Ok(());
+    for container in containers {
+        let name = &container.name;
         if container.shares_network {
-            let why = format!("container {} shares its network", container.name);
-            return Err(Error::new(ErrorKind::Observe, why));
+            result = Err(failure(format!("container {name} shares its network")));
         }
-        each_link(&container, links::block_sending)?;
-    }
-    Ok(())
-}
-
-/// Ends [`isolate`], also that of another process, and announces the containers' addresses. Returns whether any
-/// container was isolated.
-///
-/// # Errors
-///
-/// If a container stays off the network. The others are reconnected.
-///
-/// # Privileges
-///
-/// Root.
-pub fn reconnect(resource: &Resource) -> Result<bool> {
-    let (mut any, mut result) = (false, Ok(()));
-    for container in running(resource, Search::Monitors)? {
-        match each_link(&container, links::unblock_sending) {
-            Ok(outcomes) if outcomes.contains(&node_ops::Outcome::Done) => {
-                any = true;
-                announce(resource, &container.name);
+        for &pid in &container.networks {
+            if let Err(error) = gates.attach(fnv1a(&resource.name), pid)
+                && find::is_running(pid)
+            {
+                result = Err(failure(format!("container {name}: {}", chain(&error))));
             }
-            Ok(_) => {}
-            Err(error) => result = Err(error),
         }
     }
-    result.map(|()| any)
+    result
 }
 
-/// Opening a container reads the store, whose I/O may still be suspended. Clients ask again anyway.
-fn announce(resource: &Resource, name: &str) {
-    let (lxcpath, name) = (resource.lxcpath.clone(), name.to_owned());
-    let work = move || LxcContainer::open(&LxcPath::spelled(&lxcpath)?, &*name)?.announce(&[]);
+/// Prepares for an emergency with a container that has started: notes where it comes from, and puts it behind the store's
+/// gate. The agent's [`gate_containers`] reports a failure of that.
+pub fn adopt(resource: &Resource, container: &Container) {
+    let Ok(Some(init)) = container.init_pid() else {
+        return;
+    };
+    origins::look_up(init);
+    let has_client_lease = (resource.automatic.iter()).any(|it| !it.client_lease.is_zero());
+    let has_own_network = || {
+        let shared = container.config_item("lxc.namespace.share.net");
+        shared.is_ok_and(|it| it.is_none_or(|value| value.is_empty()))
+            && namespace(init, "net") != namespace(std::process::id(), "net")
+    };
+    if has_client_lease
+        && let Some(gates) = existing_gates()
+        && has_own_network()
+    {
+        let _ = gates.attach(fnv1a(&resource.name), init);
+    }
+}
+
+/// Announces the addresses of containers that are back on the network. It returns at once, because opening a container
+/// reads the store, whose I/O may still be suspended.
+pub fn announce_containers(resource: &Resource) {
+    let resource = resource.clone();
+    let announce = move || {
+        let lxcpath = LxcPath::spelled(&resource.lxcpath).ok()?;
+        for spec in &resource.containers {
+            // Clients ask again anyway.
+            let _ = Container::open(&lxcpath, &*spec.name).and_then(|it| it.announce(&[]));
+        }
+        Some(())
+    };
     let _ = std::thread::Builder::new()
         .name("ha-announce".into())
-        .spawn(work);
+        .spawn(announce);
 }
 
-fn running(resource: &Resource, search: Search) -> Result<Vec<Container>> {
-    find::containers(resource, search)
-        .map_err(|e| Error::new(ErrorKind::Observe, format!("cannot read /proc: {e}")))
-}
-
-/// Changes each link in the container's network namespaces. A link or namespace that disappears is no error.
-fn each_link<T: Send>(
-    container: &Container,
-    change: fn(&links::Link) -> node_ops::Result<T>,
-) -> Result<Vec<T>> {
-    let in_namespace = || {
-        let all = links::list()?.into_iter().filter(|link| link.name != "lo");
-        let results = all.map(|link| (change(&link), link));
-        let results =
-            results.filter(|(result, link)| result.is_ok() || links::link(&link.name).is_ok());
-        Vec::from_iter(results.map(|(result, _)| result))
-            .into_iter()
-            .collect::<node_ops::Result<Vec<T>>>()
-    };
-    let mut results = Vec::new();
-    for &pid in &container.networks {
-        match netns::in_network_namespace_of(pid, in_namespace).and_then(|done| done) {
-            Ok(more) => results.extend(more),
-            Err(_) if !find::is_running(pid) => {}
-            Err(e) => {
-                let why = format!("container {}: {}", container.name, chain(&e));
-                return Err(Error::new(ErrorKind::Observe, why));
-            }
-        }
+impl Node {
+    /// The sockets of the resource's only DRBD connection, if that is established.
+    #[must_use]
+    pub fn peer_sockets(&self) -> Option<PeerSockets> {
+        // The sockets are read first. Those that survive the moment at which DRBD is connected belong to that
+        // connection, and not to an attempt that may last while the peer takes over.
+        let sockets = tcp::connections().ok()?;
+        let state = self.state_of_drbd().ok()?;
+        let connections = &state.resource(&self.resource.name)?.connections;
+        let mut connected = connections.iter().filter(|it| it.is_connected());
+        let replica = connected.next().filter(|_| connections.len() == 1)?;
+        let is_on_path = |socket: &Connection| {
+            replica.paths.iter().any(|path| {
+                let ends = [&path.addresses.local, &path.addresses.remote];
+                let [Some(local), Some(remote)] = ends.map(drbd_nl::Address::socket_addr) else {
+                    return false;
+                };
+                (socket.local.ip(), socket.remote.ip()) == (local.ip(), remote.ip())
+                    && (socket.local.port() == local.port()
+                        || socket.remote.port() == remote.port())
+            })
+        };
+        Vec::from_iter(sockets.into_iter().filter(is_on_path))
+            .try_into()
+            .ok()
     }
-    Ok(results)
 }

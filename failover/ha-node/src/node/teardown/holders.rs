@@ -7,7 +7,7 @@ use std::iter::successors;
 use std::path::PathBuf;
 
 use node_ops::holders::{Holder, Look};
-use node_ops::mounts;
+use node_ops::{mounts, process};
 
 use super::{PATIENCE, sys};
 use crate::node::Node;
@@ -143,7 +143,8 @@ impl Operation<'_> {
 
 /// The processes to terminate: never this one or its ancestors, such as the operator's shell.
 fn victims(holders: &[Holder]) -> BTreeSet<u32> {
-    let spared: Vec<_> = successors(Some(std::process::id()), |pid| sys::parent(*pid)).collect();
+    let spared: Vec<_> =
+        successors(Some(std::process::id()), |pid| process::parent(*pid)).collect();
     // Most copies in other mount namespaces disappear with our own mount.
     let mounted = holders
         .iter()

@@ -10,7 +10,6 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::time::Duration;
 
-use bounded_read::Limit;
 use nix::NixPath;
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
@@ -46,17 +45,6 @@ pub(super) fn exits(pid: u32, limit: Duration) -> bool {
     Process::open(pid)
         .and_then(|p| p.wait(limit))
         .unwrap_or(true)
-}
-
-/// A field of `/proc/PID/status`.
-pub(super) fn status(pid: u32, field: &str) -> Option<String> {
-    let text = bounded_read::read_to_string(format!("/proc/{pid}/status"), Limit::KERNEL).ok()?;
-    let value = text.lines().find_map(|line| line.strip_prefix(field))?;
-    Some(value.trim().to_owned())
-}
-
-pub(super) fn parent(pid: u32) -> Option<u32> {
-    status(pid, "PPid:")?.parse().ok()
 }
 
 /// Fails with `EINVAL` if the file system is not frozen.
