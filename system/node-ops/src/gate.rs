@@ -21,11 +21,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use nix::errno::Errno;
+use nix::time::ClockId;
 
 use self::filter::Direction;
 use crate::error::{Error, ErrorKind, Result};
 use crate::netns::in_network_namespace_of;
-use crate::tcp::Connection;
+use crate::tcp::{self, Connection};
 
 /// Other processes find the table by this name, so it changes with the layout of [`program::Entry`].
 const TABLE: &str = "node_ops_gate_1";
@@ -87,6 +88,24 @@ impl Gates {
             Ok(()) | Err(Errno::ENOENT) => Ok(()),
             Err(errno) => Err(Error::os("open gate", gate.to_string(), errno)),
         }
+    }
+
+    /// Whether the gate's deadline has passed, and its connections have ended.
+    ///
+    /// # Errors
+    ///
+    /// If the connections cannot be listed.
+    pub fn is_closed(&self, gate: u64) -> Result<bool> {
+        let failed = |errno| Error::os("read gate", gate.to_string(), errno);
+        let entry = match bpf::look_up(self.0.as_fd(), gate) {
+            Err(Errno::ENOENT) => return Ok(false),
+            result => result.map_err(failed)?,
+        };
+        let now = Duration::from(ClockId::CLOCK_BOOTTIME.now().map_err(failed)?);
+        Ok(
+            now >= program::deadline(&entry)
+                && !program::is_connected(&entry, &tcp::connections()?),
+        )
     }
 
     /// Puts the links of the network namespace of process `pid` behind the gate, in place of any other gate. A veth

@@ -301,14 +301,14 @@ fn with_client_leases_off_the_service_survives_a_standby_reboot_during_a_witness
 }
 
 #[test]
-fn stopping_the_agent_while_isolated_ends_in_one_start_and_no_reset() {
+fn stopping_the_agent_while_isolated_leaves_the_containers_to_the_next_one() {
     let steps = [
         (AllLinksCut, 0, 20, Some(70)),
         (EtcdDown, 0, 20, Some(70)),
-        (AgentStopped, 0, 30, None),
+        (AgentStopped, 0, 30, Some(75)),
     ];
     for world in holds(Cluster::DEFAULT, &steps) {
-        assert_eq!((world.counts.starts, world.counts.resets), (1, 0));
+        assert_eq!((world.counts.starts, world.counts.resets), (0, 0));
     }
 }
 

@@ -406,6 +406,11 @@ impl Engine for EtcdEngine {
     }
 
     fn drain(&mut self, service: &mut Service, cx: &mut Context<'_>, reason: StopReason) -> bool {
+        // No switchover is possible, and the kernel keeps the containers off the network. They stay
+        // running, for the next agent or for an operator who resumes the store by hand.
+        if reason == StopReason::Stop && self.is_isolated && service.deadlines.fails_closed {
+            return true;
+        }
         if !std::mem::replace(&mut self.is_draining, true) {
             if self.phase == ServicePhase::Stopped
                 || self.state_machine.is_none()

@@ -447,6 +447,10 @@ impl Store {
 
     pub(super) fn log_exit(&self) {
         let text = match (self.service.is_primary, self.etcd_session()) {
+            (true, Some(_)) if self.service.status.isolated => {
+                "its containers stay off the network until failover-agent runs again, or \
+                 `failover-agent forget` switches it to manual failover"
+            }
             (true, Some(_)) => {
                 "remains active without failover-agent. If the replication link fails, I/O is \
                  suspended here and the peer takes over"

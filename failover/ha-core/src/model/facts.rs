@@ -316,6 +316,9 @@ pub struct ContainerFacts {
     /// Which of its interfaces are cut off from the host's links, and how.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub interface_faults: Vec<String>,
+    /// It runs, but the kernel drops its frames because the client lease has ended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub isolated: bool,
 }
 
 impl ContainerFacts {
@@ -338,6 +341,7 @@ impl ContainerFacts {
             planted_link: None,
             addresses: Vec::new(),
             interface_faults: Vec::new(),
+            isolated: false,
         }
     }
 

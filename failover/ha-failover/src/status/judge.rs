@@ -526,6 +526,11 @@ impl Judge<'_> {
                 " is running but recorded as stopped, so a failover would not start it; run {} or `stop-container`",
                 self.here(Run::StartContainer).with(name)
             )),
+            _ if seen.isolated => state(
+                " is off the network, because the client lease has ended; it returns when failover-agent \
+                 runs and reaches the peer or etcd"
+                    .into(),
+            ),
             _ if !seen.interface_faults.is_empty() => {
                 let text = advice!(
                     " is cut off: {}; {} connects it again",

@@ -72,6 +72,7 @@ impl Node {
             let (mut roots, mut lower) = (Vec::new(), BTreeMap::new());
             let quotas = self.shows().then(|| StoreQuotas::read(&self.resource));
             let quotas = quotas.flatten();
+            let is_isolated = self.shows() && super::silence::is_gate_closed(&self.resource);
             for (name, facts) in &mut all {
                 if facts.kept_stopped {
                     facts.start_pending = self.is_stopped_for_move(name);
@@ -79,6 +80,7 @@ impl Node {
                         facts.start_pending && !change::is_admin_command_running();
                     facts.moved_to = migration::retired_to(&self.resource.lxcpath, name);
                 }
+                facts.isolated = facts.running() && is_isolated;
                 facts.shell_open = facts.running() && OpenShell::exists(&self.resource, name);
                 let Ok(usage) = Usage::read(&self.resource.lxcpath.join(name)) else {
                     continue;

@@ -26,6 +26,7 @@ use node_ops::{links, netns};
 use find::{Container, Search};
 use ha_core::error::chain;
 use ha_core::placement::Resource;
+pub(crate) use isolation::is_gate_closed;
 pub use isolation::{
     PeerSockets, adopt, announce_containers, gate_containers, open_gate, set_gate,
 };

@@ -9,6 +9,7 @@ use super::program::{Entry, Instruction};
 use crate::sys::descriptor;
 
 const MAP_CREATE: libc::c_int = 0;
+const MAP_LOOKUP_ELEM: libc::c_int = 1;
 const MAP_UPDATE_ELEM: libc::c_int = 2;
 const MAP_DELETE_ELEM: libc::c_int = 3;
 const PROG_LOAD: libc::c_int = 5;
@@ -18,6 +19,9 @@ const OBJ_GET_INFO_BY_FD: libc::c_int = 15;
 /// Unlike an array, a hash map replaces an entry atomically.
 const MAP_TYPE_HASH: u32 = 1;
 const PROG_TYPE_SCHED_CLS: u32 = 3;
+
+/// The type of the table, and the sizes of its keys and values.
+const SHAPE: [u32; 3] = [MAP_TYPE_HASH, u64::BITS / 8, size_of::<Entry>() as u32];
 
 type ObjectName = [u8; 16];
 
@@ -41,8 +45,8 @@ fn object_name(name: &str) -> ObjectName {
 pub(super) fn create_map(name: &str, capacity: u32) -> Result<OwnedFd, Errno> {
     #[repr(C)]
     struct Create([u32; 7], ObjectName);
-    let (key_size, value_size) = (u64::BITS / 8, size_of::<Entry>() as u32);
-    let shape = [MAP_TYPE_HASH, key_size, value_size, capacity, 0, 0, 0];
+    let [kind, key_size, value_size] = SHAPE;
+    let shape = [kind, key_size, value_size, capacity, 0, 0, 0];
     // SAFETY: the structure has no addresses, and the command returns a new descriptor.
     unsafe { descriptor(bpf(MAP_CREATE, &mut Create(shape, object_name(name)))) }
 }
@@ -59,7 +63,7 @@ pub(super) fn find_map(name: &str) -> Result<Option<OwnedFd>, Errno> {
         id = this_and_next[1];
         // SAFETY: the command takes an ID, and returns a new descriptor.
         match unsafe { descriptor(bpf(MAP_GET_FD_BY_ID, &mut [id, 0])) } {
-            Ok(map) if name_of(map.as_fd())? == object_name(name) => return Ok(Some(map)),
+            Ok(map) if is_table(map.as_fd(), name)? => return Ok(Some(map)),
             // Another program's map may have gone, or be protected.
             Ok(_) | Err(Errno::ENOENT | Errno::EACCES) => {}
             Err(errno) => return Err(errno),
@@ -67,7 +71,7 @@ pub(super) fn find_map(name: &str) -> Result<Option<OwnedFd>, Errno> {
     }
 }
 
-fn name_of(map: BorrowedFd<'_>) -> Result<ObjectName, Errno> {
+fn is_table(map: BorrowedFd<'_>, name: &str) -> Result<bool, Errno> {
     /// The beginning of `struct bpf_map_info`.
     #[repr(C)]
     struct Info([u32; 6], ObjectName);
@@ -78,7 +82,8 @@ fn name_of(map: BorrowedFd<'_>) -> Result<ObjectName, Errno> {
     let mut query = Query(map.as_raw_fd(), length, address(&raw mut info));
     // SAFETY: the kernel writes at most `length` bytes to `info`, for which any bytes are valid.
     Errno::result(unsafe { bpf(OBJ_GET_INFO_BY_FD, &mut query) })?;
-    Ok(info.1)
+    let [kind, _, key_size, value_size, ..] = info.0;
+    Ok(info.1 == object_name(name) && [kind, key_size, value_size] == SHAPE)
 }
 
 #[repr(C)]
@@ -99,6 +104,20 @@ pub(super) fn update(map: BorrowedFd<'_>, key: u64, entry: &Entry) -> Result<(),
     };
     // SAFETY: the kernel only reads the key and the entry, which outlive the call.
     Errno::result(unsafe { bpf(MAP_UPDATE_ELEM, &mut element) }).map(drop)
+}
+
+/// `map` must come from [`create_map`], in this or another process.
+pub(super) fn look_up(map: BorrowedFd<'_>, key: u64) -> Result<Entry, Errno> {
+    let mut entry = [0; size_of::<Entry>()];
+    let mut element = Element {
+        map: map.as_raw_fd(),
+        padding: 0,
+        key: address(&raw const key),
+        value: address(&raw mut entry),
+    };
+    // SAFETY: the kernel reads the key and writes one entry, both of which outlive the call.
+    Errno::result(unsafe { bpf(MAP_LOOKUP_ELEM, &mut element) })?;
+    Ok(entry)
 }
 
 pub(super) fn delete(map: BorrowedFd<'_>, key: u64) -> Result<(), Errno> {

@@ -33,14 +33,7 @@ pub(super) fn entry(deadline: Duration, connections: Option<[Connection; 2]>) ->
     let nanoseconds = u64::try_from(deadline.as_nanos()).unwrap_or(u64::MAX);
     put(DEADLINE_AT as usize, &nanoseconds.to_ne_bytes());
     for (at, connection) in TUPLES_AT.into_iter().zip(connections.into_iter().flatten()) {
-        // The tuple is that of a segment which arrives.
-        let ends = [connection.remote, connection.local];
-        let addresses = ends.map(|end| match end.ip() {
-            IpAddr::V4(address) => address.octets().to_vec(),
-            IpAddr::V6(address) => address.octets().to_vec(),
-        });
-        let ports = ends.map(|end| end.port().to_be_bytes());
-        let tuple = [addresses.concat(), ports.concat()].concat();
+        let tuple = tuple(&connection);
         put(
             TUPLE_LENGTH_AT as usize,
             &(tuple.len() as u32).to_ne_bytes(),
@@ -48,6 +41,29 @@ pub(super) fn entry(deadline: Duration, connections: Option<[Connection; 2]>) ->
         put(at.into(), &tuple);
     }
     entry
+}
+
+/// The addresses and ports of a segment that arrives.
+fn tuple(connection: &Connection) -> Vec<u8> {
+    let ends = [connection.remote, connection.local];
+    let addresses = ends.map(|end| match end.ip() {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    });
+    let ports = ends.map(|end| end.port().to_be_bytes());
+    [addresses.concat(), ports.concat()].concat()
+}
+
+pub(super) fn deadline(entry: &Entry) -> Duration {
+    let nanoseconds = std::array::from_fn(|at| entry[DEADLINE_AT as usize + at]);
+    Duration::from_nanos(u64::from_ne_bytes(nanoseconds))
+}
+
+/// Whether both connections of the entry are among `established`.
+pub(super) fn is_connected(entry: &Entry, established: &[Connection]) -> bool {
+    TUPLES_AT.into_iter().all(|at| {
+        (established.iter()).any(|connection| entry[at.into()..].starts_with(&tuple(connection)))
+    })
 }
 
 /// `struct bpf_insn`.

@@ -124,8 +124,7 @@ impl EtcdEngine {
     ) {
         // When its client lease ends, this node may keep the store with the containers off the
         // network, but only if they can serve again later. That rules out containers that were
-        // killed, and an agent that is stopping, because nothing would reconnect them after its
-        // exit.
+        // killed, and an agent that has begun to hand the store over for its exit.
         let containers_can_serve_again = !service.containers_killed && !self.is_draining;
         state_machine.set_leaves_network(
             containers_can_serve_again && self.isolation_deadline(service).is_some(),

@@ -71,6 +71,12 @@ pub fn open_gate(resource: &Resource) -> Result<()> {
         .map_err(|error| failure(chain(&error)))
 }
 
+/// Whether the containers are off the network now.
+pub(crate) fn is_gate_closed(resource: &Resource) -> bool {
+    let is_closed = |gates: &Gates| gates.is_closed(fnv1a(&resource.name)).unwrap_or_default();
+    resource.automatic.is_some() && existing_gates().is_some_and(is_closed)
+}
+
 /// Puts all containers that run from the store behind its gate, whether the placement lists them or not. Blocks while
 /// another task holds the kernel's lock for network configuration.
 ///
