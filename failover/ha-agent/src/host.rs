@@ -103,7 +103,8 @@ pub(crate) enum Input {
     /// Whether a session's etcd has raised an alarm or is near its quota.
     EtcdCapacity(usize, Option<String>),
     DrbdChanged(Name),
-    ContainerExited(Name),
+    /// With the name of the container.
+    ContainerExited(Name, String),
     /// The containers of the store use these links of the host.
     Links(Name, std::collections::BTreeSet<String>),
     Silenced(Name),

@@ -140,7 +140,12 @@ impl Supervisor {
             Input::DrbdChanged(name) => {
                 self.with_store(&name, |s| s.service.schedule.request_reading())
             }
-            Input::ContainerExited(name) => self.with_store(&name, Store::container_exited),
+            Input::ContainerExited(name, container) => {
+                let cx = &mut Context::new(host, &mut self.node);
+                if let Some(store) = self.stores.get_mut(&name) {
+                    store.container_exited(cx, &container);
+                }
+            }
             Input::Links(name, links) => {
                 self.with_store(&name, |s| s.service.set_container_links(links));
                 self.node.networks_changed = true;

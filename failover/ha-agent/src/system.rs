@@ -186,6 +186,7 @@ impl Host for System {
             | Job::Store(
                 _,
                 StoreJob::ProbeContainers
+                | StoreJob::FindExits
                 | StoreJob::ProbeStorage { .. }
                 | StoreJob::ReadFenceSetup,
             ) => &self.probes,

@@ -69,6 +69,8 @@ pub(crate) enum StoreJob {
     ReportResyncEnd,
     /// [`Output::Containers`] or [`Output::Stalled`].
     ProbeContainers,
+    /// The containers that have exited, without any health check: [`Output::Containers`].
+    FindExits,
     /// [`Output::Storage`].
     ProbeStorage {
         /// A detached disk is not probed, because its fault would hide one of the file system.

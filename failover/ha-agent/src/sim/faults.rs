@@ -67,7 +67,7 @@ impl World {
                 ) = (false, None);
                 self.send(
                     active.node,
-                    Input::ContainerExited(self.stores[at.store].name.clone()),
+                    Input::ContainerExited(self.stores[at.store].name.clone(), "db".into()),
                 );
             }
             (Kind::Switchover, Some(active)) => self.switch_over(active, node),

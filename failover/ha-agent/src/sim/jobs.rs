@@ -36,7 +36,7 @@ fn bit(job: &Job) -> u32 {
         StoreJob::Operate(..) => 7,
         StoreJob::ResumeIo => 8,
         StoreJob::Evict | StoreJob::Detach | StoreJob::Disconnect(_) => 9,
-        StoreJob::ProbeContainers | StoreJob::ProbeStorage { .. } => 10,
+        StoreJob::ProbeContainers | StoreJob::FindExits | StoreJob::ProbeStorage { .. } => 10,
         StoreJob::Save(_) => 11,
         StoreJob::CheckStateDir => 12,
         _ => 13,
@@ -285,6 +285,13 @@ impl World {
                     return Some(Ok(Output::Stalled(NODES[peer.node].to_owned())));
                 }
                 return Some(Ok(Output::Containers(trouble.into_iter().collect())));
+            }
+            FindExits => {
+                let exit = self
+                    .container_trouble(at)
+                    .filter(|it| *it == Trouble::Ended);
+                let exits = exit.map(|trouble| ("db".to_owned(), trouble));
+                return Some(Ok(Output::Containers(exits.into_iter().collect())));
             }
             ProbeStorage { has_disk } => return self.probe_storage(at, task, *has_disk).map(Ok),
             CheckSwitchover(to) if !self.accepts_switchover(at, node_index(to)) => {

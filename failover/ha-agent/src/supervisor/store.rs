@@ -360,6 +360,7 @@ impl Store {
                 self.engine.operation_ended(service, cx, ended_operation);
             }
             StoreJob::ProbeContainers => self.health.containers_probed(service, cx.now, result),
+            StoreJob::FindExits => self.health.exits_found(service, result),
             StoreJob::ProbeStorage { .. } => self.health.storage_probed(service, cx.now, result),
             StoreJob::Evict => service.eviction_ended(cx.now, result),
             StoreJob::Deactivate | StoreJob::InterruptCommand { .. } => {
@@ -417,8 +418,9 @@ impl Store {
         Ok(())
     }
 
-    pub(super) fn container_exited(&mut self) {
-        self.health.probe_containers_now();
+    pub(super) fn container_exited(&mut self, cx: &mut Context<'_>, container: &str) {
+        self.health
+            .container_exited(&mut self.service, cx, container);
         self.service.schedule.wake();
     }
 

@@ -14,7 +14,7 @@ use tracing::{debug, warn};
 
 use crate::error::{Error, Result};
 use crate::host::{Input, Name};
-use crate::runtime::{Notify, locked, spawn};
+use crate::runtime::{Notify, locked, now, spawn};
 
 /// liblxc shows a container as stopped only after its monitor has cleaned up, so each exit is
 /// reported a second time.
@@ -42,13 +42,15 @@ impl Exits {
         });
         let own = Arc::clone(&exits);
         spawn("ha-exits", move || {
+            let mut reports = BTreeSet::new();
             loop {
-                let stores = own.wait();
-                for pause in [CLEANUP / 10, CLEANUP] {
-                    std::thread::sleep(pause);
-                    stores
-                        .iter()
-                        .for_each(|store| notify(Input::ContainerExited(store.clone())));
+                let next = reports.first().map(|(at, _)| *at);
+                for container in own.wait(next.map(|at: Duration| at.saturating_sub(now()))) {
+                    let times = [CLEANUP / 10, CLEANUP].map(|pause| now() + pause);
+                    reports.extend(times.map(|at| (at, container.clone())));
+                }
+                for (_, (store, container)) in reports.extract_if(.., |(at, _)| *at <= now()) {
+                    notify(Input::ContainerExited(store, container));
                 }
             }
         })?;
@@ -64,7 +66,11 @@ impl Exits {
         let event = EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLONESHOT, token(&init));
         let mut watched = locked(&self.watched);
         self.epoll.add(&init, event).ok()?;
-        watched.insert(key(resource, container), Watched { init, interfaces });
+        let replaced = watched.insert(key(resource, container), Watched { init, interfaces });
+        // Two jobs may have begun to watch it at once.
+        if let Some(Watched { init, .. }) = replaced {
+            let _ = self.epoll.delete(init);
+        }
         Some(())
     }
 
@@ -115,25 +121,28 @@ impl Exits {
         found.map_or_else(Vec::new, |it| it.interfaces.clone())
     }
 
-    fn wait(&self) -> Vec<Name> {
+    /// Returns the stores and names of the containers that have exited.
+    fn wait(&self, timeout: Option<Duration>) -> Vec<(Name, String)> {
+        // The timeout is rounded up to whole milliseconds.
+        let timeout = timeout.and_then(|it| u16::try_from(it.as_millis() + 1).ok());
         let mut events = [EpollEvent::empty(); 256];
         let count = self
             .epoll
-            .wait(&mut events, EpollTimeout::NONE)
+            .wait(&mut events, EpollTimeout::from(timeout))
             .unwrap_or_default();
-        let mut stores = Vec::new();
-        locked(&self.watched).retain(|(store, _), Watched { init, .. }| {
+        let mut exited_containers = Vec::new();
+        locked(&self.watched).retain(|container, Watched { init, .. }| {
             let exited = events[..count]
                 .iter()
                 .any(|event| event.data() == token(init));
             if exited {
                 // The monitor shares the open file, so closing it would not end the watch.
                 let _ = self.epoll.delete(&*init);
-                stores.push(store.clone());
+                exited_containers.push(container.clone());
             }
             !exited
         });
-        stores
+        exited_containers
     }
 }
 

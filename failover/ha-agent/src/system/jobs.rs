@@ -121,6 +121,7 @@ impl Runner {
                 return result;
             }
             StoreJob::ProbeContainers => return self.probe_containers(entry, progress),
+            StoreJob::FindExits => return entry.with_node(|node| self.find_exits(node))?,
             StoreJob::ProbeStorage { has_disk } => return probe_storage(entry, has_disk),
             StoreJob::ReadFailedNodes => {
                 return Ok(Output::FailedNodes(failed_nodes::read(&resource.mount)));
@@ -186,7 +187,7 @@ impl Runner {
             if index % 8 == 7 {
                 progress(PROBE_TIMEOUT);
             }
-            entry.with_node(|node| self.check_container(node, name))?
+            entry.with_node(|node| self.check_container(node, name, PROBE_TIMEOUT))?
         });
         let mut failures = ProbeFailures::new();
         for ((_, name), result) in unknown.into_iter().zip(results) {
@@ -204,15 +205,32 @@ impl Runner {
         })?)
     }
 
+    fn find_exits(&self, node: &Node) -> JobResult {
+        let (resource, mut exits) = (node.resource(), ProbeFailures::new());
+        let names = resource.containers.iter().map(|it| &it.name);
+        for name in names.filter(|name| !self.exits.is_running(resource, name)) {
+            // Without time, no health check runs.
+            if self.check_container(node, name, Duration::ZERO)? == Some(Trouble::Ended) {
+                exits.insert(name.clone(), Trouble::Ended);
+            }
+        }
+        Ok(Output::Containers(exits))
+    }
+
     /// Fails if a command may be the cause of the trouble.
-    fn check_container(&self, node: &Node, name: &str) -> Result<Option<Trouble>, Failure> {
+    fn check_container(
+        &self,
+        node: &Node,
+        name: &str,
+        timeout: Duration,
+    ) -> Result<Option<Trouble>, Failure> {
         let resource = node.resource();
         // Before the health check, which would fail without the network and cause a restart.
         if !self.exits.is_running(resource, name) && self.exits.watch(resource, name).is_some() {
             self.silencer.note_new_container(&resource.name);
         }
         self.exits.reattach(resource, name);
-        let trouble = node.trouble(name, PROBE_TIMEOUT).unwrap_or_else(|e| {
+        let trouble = node.trouble(name, timeout).unwrap_or_else(|e| {
             tracing::debug!(resource = %resource.name, "cannot check {name}: {}", e.chain());
             None
         });

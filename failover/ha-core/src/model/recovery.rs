@@ -102,9 +102,15 @@ impl Attempts {
             self.not_before = self.not_before.max(now.saturating_add(FIRST_PAUSE));
         }
         Response {
-            restart: is_down && now >= self.not_before,
+            restart: is_down && self.has_paused(now),
             relocate,
         }
+    }
+
+    /// Whether the pause after the last restart is over.
+    #[must_use]
+    pub fn has_paused(&self, now: Duration) -> bool {
+        now >= self.not_before
     }
 
     /// Counts a restart that begins at `now`.

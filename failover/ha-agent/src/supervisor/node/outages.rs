@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_that_is_down_a_third_of_the_time_has_failed() {
+    fn a_network_that_is_mostly_down_has_failed_and_one_that_is_mostly_up_has_not() {
         assert_eq!(
             seconds_with(Verdict::Failed, |second| second % 10 < 7),
             Vec::from_iter(13..60)

@@ -12,7 +12,7 @@ use ha_failover::facts::Disk;
 use tracing::{debug, warn};
 
 use super::disk_probes::DiskProbes;
-use super::restart::ContainerRestarts;
+use super::restart::{ContainerRestarts, RecoveryActions};
 use crate::host::{
     Failure, FailureKind, JobResult, Operation, Output, ProbeFailures, StorageFault, StoreJob,
 };
@@ -37,6 +37,10 @@ pub(super) struct HealthMonitor {
     /// This store's offset in the probe interval, which spreads the probes of many stores.
     probe_stagger_offset: Duration,
     container_probe: ProbeState,
+    /// Follows an exit, and does not wait for the health checks of `container_probe`.
+    exit_search: ProbeState,
+    /// Its result, which is acted on like `pending_probe_result`.
+    pending_exits: Option<ProbeFailures>,
     storage_probe: ProbeState,
     restarts: ContainerRestarts,
     /// The result of the last container probe. The result is acted on only in the next step, whose
@@ -56,6 +60,11 @@ impl HealthMonitor {
         HealthMonitor {
             probe_stagger_offset: Duration::from_secs(index as u64),
             container_probe: ProbeState::default(),
+            exit_search: ProbeState {
+                due_at: Duration::MAX,
+                ..ProbeState::default()
+            },
+            pending_exits: None,
             storage_probe: ProbeState::default(),
             restarts: ContainerRestarts::default(),
             pending_probe_result: None,
@@ -74,7 +83,45 @@ impl HealthMonitor {
         self.storage_fault
             .take_if(|(fault, _)| *fault == StorageFault::ReadOnly);
         self.container_probe.result_is_stale = true;
+        self.discard_exit_search();
         self.probe_containers_now();
+    }
+
+    fn discard_exit_search(&mut self) {
+        if self.pending_exits.take().is_some() || self.exit_search.job_is_running {
+            (self.exit_search.due_at, self.exit_search.result_is_stale) = (Duration::ZERO, true);
+        }
+    }
+
+    /// A restart of other containers is cut short, because it can wait minutes for their health
+    /// checks. Its rollback leaves them running.
+    pub(super) fn container_exited(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        container: &str,
+    ) {
+        self.exit_search.due_at = Duration::ZERO;
+        if let Some(Operation::Restart(others)) = service.current_operation()
+            && !others.iter().any(|name| name == container)
+            && self.restarts.may_restart(container, cx.now)
+        {
+            self.restarts
+                .allow_start_time(&service.resource, others, cx.now);
+            service.interrupt_operation(cx);
+        }
+    }
+
+    pub(super) fn exits_found(&mut self, service: &mut Service, result: JobResult) {
+        self.exit_search.job_is_running = false;
+        match result {
+            _ if self.exit_search.result_is_stale => {}
+            Ok(Output::Containers(exits)) if !exits.is_empty() => {
+                service.schedule.invalidate_readings();
+                self.pending_exits = Some(exits);
+            }
+            _ => {}
+        }
     }
 
     pub(super) fn reset_including_backoff(&mut self) {
@@ -82,7 +129,7 @@ impl HealthMonitor {
         self.reset_container_health();
     }
 
-    pub(super) fn probe_containers_now(&mut self) {
+    fn probe_containers_now(&mut self) {
         self.container_probe.due_at = Duration::ZERO;
     }
 
@@ -90,8 +137,10 @@ impl HealthMonitor {
         if failure.kind == FailureKind::Refused {
             self.restarts.separate(containers);
         } else if failure.kind == FailureKind::TimedOut {
-            let names = containers.join(", ");
-            let why = format!("container {names} cannot be restarted: {}", failure.why);
+            let why = match containers {
+                [name] => format!("container {name} cannot be restarted: {}", failure.why),
+                _ => format!("a restart of containers hangs: {}", failure.why),
+            };
             self.container_fault = Some(Cause::new(CauseKind::Stuck, why));
         }
     }
@@ -248,6 +297,7 @@ impl HealthMonitor {
             self.pending_probe_result,
             service.stalling_peer,
         ) = (true, None, None);
+        self.discard_exit_search();
         self.probe_containers_now();
     }
 
@@ -259,6 +309,20 @@ impl HealthMonitor {
     ) {
         if let Some(failures) = self.pending_probe_result.take() {
             self.act_on_probe_result(service, engine, cx, failures);
+        }
+        if let Some(exits) = self.pending_exits.take_if(|_| service.is_idle()) {
+            self.act_on_exits(service, cx, &exits);
+        }
+        if service.is_idle()
+            && !self.exit_search.job_is_running
+            && cx.now >= self.exit_search.due_at
+        {
+            self.exit_search = ProbeState {
+                due_at: Duration::MAX,
+                job_is_running: true,
+                result_is_stale: false,
+            };
+            service.submit(cx, StoreJob::FindExits);
         }
         if service.is_idle()
             && !self.container_probe.job_is_running
@@ -336,6 +400,19 @@ impl HealthMonitor {
         if recovery.may_retry_failed_nodes {
             engine.clear_failed_nodes(service, cx);
         }
+        self.recover(service, cx, recovery);
+    }
+
+    fn act_on_exits(&mut self, service: &mut Service, cx: &mut Context<'_>, exits: &ProbeFailures) {
+        (service.status.ready).extend(exits.keys().map(|name| (name.clone(), false)));
+        if !self.disk_probes.last_probe_failed() {
+            let policy = service.recovery_policy();
+            let recovery = (self.restarts).respond_to(&policy, &service.resource, cx.now, exits);
+            self.recover(service, cx, recovery);
+        }
+    }
+
+    fn recover(&mut self, service: &mut Service, cx: &mut Context<'_>, recovery: RecoveryActions) {
         if let Some(why) = recovery.relocation_reason {
             self.container_fault
                 .get_or_insert(Cause::new(CauseKind::Container, why));

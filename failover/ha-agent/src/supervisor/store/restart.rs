@@ -28,6 +28,8 @@ pub(super) struct ContainerRestarts {
     attempts_by_container: BTreeMap<String, Attempts>,
     /// The containers that are restarted alone until they pass a probe.
     separated: BTreeSet<String>,
+    /// Until when the containers of an interrupted restart may fail their checks, as they still start.
+    starting_until: BTreeMap<String, Duration>,
     /// Whether all containers passed the last probe, and since when the probes have had that
     /// result.
     probe_verdict_since: Option<(bool, Duration)>,
@@ -48,7 +50,46 @@ impl ContainerRestarts {
         self.separated.extend(containers.iter().cloned());
     }
 
+    /// Whether the container's last restart was long enough ago.
+    pub(super) fn may_restart(&self, container: &str, now: Duration) -> bool {
+        (self.attempts_by_container.get(container)).is_none_or(|it| it.has_paused(now))
+    }
+
+    pub(super) fn allow_start_time(
+        &mut self,
+        resource: &Resource,
+        names: &[String],
+        now: Duration,
+    ) {
+        let specs = (resource.containers.iter()).filter(|it| names.contains(&it.name));
+        let until = specs.map(|it| (it.name.clone(), now.saturating_add(it.start_deadline)));
+        self.starting_until.extend(until);
+    }
+
+    /// Takes in a probe of all containers.
     pub(super) fn choose_recovery_actions(
+        &mut self,
+        policy: &Policy,
+        resource: &Resource,
+        now: Duration,
+        failures: &ProbeFailures,
+    ) -> RecoveryActions {
+        let passed = (resource.containers.iter()).filter(|it| !failures.contains_key(&it.name));
+        for name in passed.map(|container| &container.name) {
+            self.separated.remove(name);
+            self.starting_until.remove(name);
+            if let Some(attempts) = self.attempts_by_container.get_mut(name) {
+                attempts.observe(policy, now, Check::Passed);
+            }
+        }
+        RecoveryActions {
+            may_retry_failed_nodes: self.may_retry_failed_nodes(policy, now, failures.is_empty()),
+            ..self.respond_to(policy, resource, now, failures)
+        }
+    }
+
+    /// Takes in failures, which say nothing about the other containers.
+    pub(super) fn respond_to(
         &mut self,
         policy: &Policy,
         resource: &Resource,
@@ -57,11 +98,9 @@ impl ContainerRestarts {
     ) -> RecoveryActions {
         let mut recovery = RecoveryActions::default();
         for name in resource.containers.iter().map(|container| &container.name) {
-            let Some(trouble) = failures.get(name) else {
-                self.separated.remove(name);
-                if let Some(attempts) = self.attempts_by_container.get_mut(name) {
-                    attempts.observe(policy, now, Check::Passed);
-                }
+            let is_starting = (self.starting_until.get(name)).is_some_and(|until| now < *until);
+            let counts = |trouble: &&Trouble| **trouble == Trouble::Ended || !is_starting;
+            let Some(trouble) = failures.get(name).filter(counts) else {
                 continue;
             };
             let check_result = if *trouble == Trouble::Ended {
@@ -91,8 +130,6 @@ impl ContainerRestarts {
                     .push((name.clone(), trouble.to_string()));
             }
         }
-        recovery.may_retry_failed_nodes =
-            self.may_retry_failed_nodes(policy, now, failures.is_empty());
         recovery
     }
 
@@ -170,6 +207,19 @@ mod tests {
         restarts.separate(&both);
         assert_eq!(restarted_at(&mut restarts, 10), ["db"]);
         assert_eq!(restarted_at(&mut restarts, 10), ["web"]);
+    }
+
+    #[test]
+    fn a_container_whose_restart_was_cut_short_gets_its_start_deadline() {
+        let (mut restarts, resource) = (ContainerRestarts::default(), resource());
+        restarts.allow_start_time(&resource, &["db".into()], Duration::ZERO);
+        let failures = ProbeFailures::from([("db".into(), Trouble::NotReady(String::new()))]);
+        let restarts_at = |second: &u64| {
+            let now = Duration::from_secs(*second);
+            let recovery = restarts.respond_to(&Policy::default(), &resource, now, &failures);
+            !recovery.containers_to_restart.is_empty()
+        };
+        assert_eq!((0..60).step_by(10).find(restarts_at), Some(50));
     }
 
     #[test]
