@@ -17,6 +17,8 @@ use crate::error::{Error, Result};
 
 /// The time between two renewals.
 const RENEW: Duration = Duration::from_secs(2);
+/// A shorter client lease needs twice as many renewals.
+const SHORT_CLIENT_LEASE: Duration = Duration::from_secs(6);
 /// How long an answer is waited for, unless the lease is long.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const LONGEST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -95,6 +97,7 @@ impl ArbiterConfig {
         };
         let setup = Config {
             grace: automatic.grace + before * RENEW,
+            renew: renewal_interval(automatic),
             notices_loss: detection.filter(|_| automatic.engine_lost != EngineLost::Stop),
             ..timing(members.all(), lease)
         };
@@ -109,6 +112,11 @@ impl ArbiterConfig {
 pub(super) fn automatic(resource: &Resource) -> Result<&Automatic> {
     let automatic = resource.automatic.as_ref();
     automatic.ok_or_else(|| Error::config("[resource.automatic] is missing"))
+}
+
+pub(super) fn renewal_interval(automatic: &Automatic) -> Duration {
+    let is_short = !automatic.client_lease.is_zero() && automatic.client_lease < SHORT_CLIENT_LEASE;
+    if is_short { RENEW / 2 } else { RENEW }
 }
 
 /// Each timeout costs etcd a new TLS handshake, so a limit that is too short for a slow etcd keeps it overloaded.

@@ -108,7 +108,8 @@ pub(crate) enum Input {
     /// The containers of the store use these links of the host.
     Links(Name, std::collections::BTreeSet<String>),
     Silenced(Name),
-    /// Whether the kernel would take all containers of the store off the network at [`Deadlines::isolate`].
+    /// Whether the kernel would take all containers of the store off the network at [`Deadlines::isolate`], and
+    /// knows the [`Deadlines::connection`].
     Gated(Name, bool),
     /// No container answers, because the host has enforced this one of the store's [`Deadlines`].
     OffNetwork(Name, Duration),

@@ -39,14 +39,14 @@ pub enum Timeouts {
     Short,
     /// The same with a token of 1 s.
     Tuned,
-    /// The same with `timing = "fast"` and a heartbeat.
-    Fast,
     /// `timing = "balanced"`, and the defaults of etcd and Corosync.
     Manual,
     /// The same with a heartbeat.
     Heartbeat,
     /// What `failover enable automatic --witness` sets up: the same; with etcd, also a client lease, and its leader on the third node.
     Default,
+    /// What it sets up with `--timing fast`.
+    Fast,
     /// The shortest heartbeat timeout that is accepted, to provoke false alarms.
     Hasty,
 }
@@ -70,7 +70,7 @@ impl Timeouts {
     /// Keys of `[resource.automatic]`.
     fn keys(self) -> &'static str {
         match self {
-            Timeouts::Fast => "timing = \"fast\"\nheartbeat = { port = 7700 }",
+            Timeouts::Fast => "timing = \"fast\"\nheartbeat = { port = 7700, timeout = \"300ms\" }",
             Timeouts::Manual => "timing = \"balanced\"",
             Timeouts::Heartbeat | Timeouts::Default => {
                 "timing = \"balanced\"\nheartbeat = { port = 7700, timeout = \"750ms\" }"
@@ -97,10 +97,12 @@ impl Timeouts {
     pub(crate) fn etcd(self) -> &'static str {
         match self {
             Timeouts::Patient => "--heartbeat-interval=500 --election-timeout=3000",
-            Timeouts::Manual | Timeouts::Heartbeat | Timeouts::Default | Timeouts::Hasty => "",
-            Timeouts::Short | Timeouts::Tuned | Timeouts::Fast => {
-                "--heartbeat-interval=200 --election-timeout=1000"
-            }
+            Timeouts::Fast
+            | Timeouts::Manual
+            | Timeouts::Heartbeat
+            | Timeouts::Default
+            | Timeouts::Hasty => "",
+            Timeouts::Short | Timeouts::Tuned => "--heartbeat-interval=200 --election-timeout=1000",
         }
     }
 
@@ -158,10 +160,10 @@ impl Engine {
             Engine::Etcd => format!(
                 "{placement}{}{keys}\n{}",
                 include_str!("../stage/placement-automatic.toml"),
-                if timeouts == Timeouts::Default {
-                    "witness_leads = true\nclient_lease = \"7s\"\n"
-                } else {
-                    ""
+                match timeouts {
+                    Timeouts::Default => "witness_leads = true\nclient_lease = \"7s\"\n",
+                    Timeouts::Fast => "witness_leads = true\nclient_lease = \"3s\"\n",
+                    _ => "",
                 }
             ),
             Engine::Quorum | Engine::Reactor => format!(

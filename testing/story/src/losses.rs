@@ -73,6 +73,9 @@ pub struct Conditions {
     /// With `--losses` and etcd: its leader is on the node that fails, instead of on the third.
     #[arg(long, requires = "losses")]
     pub lose_etcd_leader: bool,
+    /// With `--losses`: the operation journals are full, and the store has this many containers.
+    #[arg(long, value_name = "CONTAINERS", requires = "losses", value_parser = clap::value_parser!(u8).range(1..=100))]
+    pub aged: Option<u8>,
     /// With `--losses`, which may be 0: finally load CPUs, disk and the replication link for this long, and count false alarms.
     #[arg(long, value_name = "SECONDS", requires = "losses", value_parser = clap::value_parser!(u64).range(1..))]
     pub load: Option<u64>,
@@ -231,7 +234,7 @@ fn place_etcd_leader(
     if conditions.lose_etcd_leader {
         return await_leader(&[active]);
     }
-    if story.changes.timeouts != Timeouts::Default {
+    if !matches!(story.changes.timeouts, Timeouts::Default | Timeouts::Fast) {
         return await_leader(&[CLIENT]);
     }
     // The agents have to move it away.
@@ -278,6 +281,9 @@ pub(crate) fn run(
             place_etcd_leader(story, first, round, conditions)?;
         }
         let nodes = &story.stage.nodes;
+        if conditions.aged.is_some() {
+            nodes.run_script(second, include_str!("../stage/fill-journal.sh"))?;
+        }
         nodes.run_script(second, &format!("echo {NOW} >/dev/kmsg"))?;
         nodes.lab.note(NOW);
         // At any moment between two of DRBD's pings.

@@ -115,6 +115,10 @@ pub fn play(scenario: Scenario) -> Result<RunResult> {
             scenario,
             Scenario::Chaos { watchdog: true, .. } | Scenario::Losses { watchdog: true, .. }
         ),
+        idle_containers: match scenario {
+            Scenario::Losses { conditions, .. } => conditions.aged.map_or(0, |all| all - 1),
+            _ => 0,
+        },
         three: scenario == Scenario::ThreeNodes,
         engine: match scenario {
             Scenario::Chaos { engine, .. } | Scenario::Losses { engine, .. } => Some(engine),

@@ -138,6 +138,8 @@ pub struct Changes {
     pub full: bool,
     /// The first store has a database as well.
     pub database: bool,
+    /// The first store has so many further containers, which no client uses.
+    pub idle_containers: u8,
     /// Prepare the story with three nodes.
     pub three: bool,
     /// Have this decide about the store.
@@ -188,7 +190,10 @@ impl Changes {
             } else {
                 ""
             };
-            let mut placement = engine.placement(&format!("{PLACEMENT}{database}"), self.timeouts);
+            let table = |number| format!("[[resource.container]]\nname = \"idle{number}\"\n");
+            let idle = String::from_iter((0..self.idle_containers).map(table));
+            let mut placement =
+                engine.placement(&format!("{PLACEMENT}{database}{idle}"), self.timeouts);
             if self.two_stores() {
                 placement +=
                     &engine.placement(&second_store(PLACEMENT, "[[resource]]"), self.timeouts);
@@ -212,6 +217,14 @@ impl Changes {
     pub(crate) fn client_votes(&self) -> bool {
         matches!(self.engine, Some(Engine::Quorum | Engine::Reactor))
     }
+}
+
+/// The configuration of one of [`Changes::idle_containers`].
+pub(crate) fn idle_configuration(name: &str, number: u8) -> String {
+    CONTAINER
+        .replace("{name}", name)
+        .replace("{host}", &(100 + number).to_string())
+        .replace("{hex}", &format!("{:02x}", 100 + number))
 }
 
 /// The rest of `text` from `start`, which describes the first store, rewritten for the second.

@@ -190,6 +190,22 @@ impl Story {
                 stage.failover(owner, &[&create[..], &sources].concat(), 0)?;
             }
         }
+        for number in 0..self.changes.idle_containers {
+            let (name, config) = (format!("idle{number}"), "/run/idle.conf");
+            let text = crate::stage::idle_configuration(&name, number);
+            stage.nodes.node(owner).write_file(config, text, 0o644)?;
+            let rootfs = self.changes.services()[0].rootfs();
+            let create = [
+                "create-container",
+                resource,
+                &name,
+                "--rootfs",
+                &rootfs,
+                "--config",
+                config,
+            ];
+            stage.failover(owner, &create, 0)?;
+        }
         stage.failover(owner, &["start", resource], 0)?;
         self.owner.insert(resource, owner);
         Ok(())

@@ -7,8 +7,8 @@ use clap::ValueEnum;
 
 use crate::measured::Measured;
 use crate::programs::{
-    BARE, COMMANDS, COMPARED, ETCD, FAILURES, LEADER_FAILS, NO_HEARTBEAT, PHASES, QUORUM, REACTOR,
-    RECOVERY, SWITCH, TUNED, UNDER_PACEMAKER, WHOLE,
+    AGED, BARE, COMMANDS, COMPARED, ETCD, FAILURES, FAST_ETCD, FAST_QUORUM, LEADER_FAILS,
+    NO_HEARTBEAT, PHASES, QUORUM, REACTOR, RECOVERY, SWITCH, TUNED, UNDER_PACEMAKER, WHOLE,
 };
 use crate::{Part, REPORT};
 
@@ -156,8 +156,8 @@ fn figures(part: Part, measured: &Measured) -> String {
 }
 
 /// The comparisons of a part: a column, and the rows above and below the fraction bar.
-fn comparisons(part: Part) -> Vec<(&'static str, &'static str, &'static str)> {
-    match part {
+fn comparisons(part: Part) -> Vec<(&'static str, String, String)> {
+    let plain = match part {
         Part::Takeover => vec![
             (WHOLE, TUNED, ETCD),
             (WHOLE, TUNED, QUORUM),
@@ -165,18 +165,32 @@ fn comparisons(part: Part) -> Vec<(&'static str, &'static str, &'static str)> {
             (WHOLE, REACTOR, QUORUM),
             (WHOLE, LEADER_FAILS, ETCD),
             (WHOLE, NO_HEARTBEAT, ETCD),
+            (WHOLE, AGED, ETCD),
         ],
         Part::Move => vec![(WHOLE, SWITCH, COMMANDS), (WHOLE, SWITCH, BARE)],
         Part::Send => vec![("ms", "btrfs send -f", "btrfs-ops, to a file")],
         _ => Vec::new(),
-    }
+    };
+    let plain =
+        (plain.into_iter()).map(|(column, above, below)| (column, above.into(), below.into()));
+    let failures = FAILURES.iter().filter(|_| matches!(part, Part::Takeover));
+    let fast = failures.flat_map(|(_, prefix, _)| {
+        [FAST_QUORUM, FAST_ETCD].map(|row| {
+            (
+                WHOLE,
+                format!("{prefix}{row}"),
+                format!("{prefix}{REACTOR}"),
+            )
+        })
+    });
+    plain.chain(fast).collect()
 }
 
 fn ratios(part: Part, measured: &Measured) -> String {
     let rows = comparisons(part)
         .into_iter()
         .filter_map(|(column, above, below)| {
-            let ratio = measured.median(above, column)? / measured.median(below, column)?;
+            let ratio = measured.median(&above, column)? / measured.median(&below, column)?;
             Some(vec![
                 format!("{column}: {above} / {below}"),
                 number(Some(ratio)),

@@ -11,6 +11,10 @@ use crate::{Options, program, scratch};
 
 pub(crate) const ETCD: &str = "default, with etcd";
 pub(crate) const QUORUM: &str = "default, with quorum";
+pub(crate) const FAST_ETCD: &str = "fast, with etcd";
+pub(crate) const FAST_QUORUM: &str = "fast, with quorum";
+pub(crate) const AGED: &str = "etcd, aged";
+const AGED_AND_BUSY: &str = "etcd, aged, 30 containers";
 pub(crate) const LEADER_FAILS: &str = "etcd, leader fails too";
 pub(crate) const NO_HEARTBEAT: &str = "etcd, no heartbeat";
 pub(crate) const UNDER_PACEMAKER: &str = "under Pacemaker";
@@ -30,7 +34,7 @@ pub(crate) const FAILURES: [(&str, &str, &str); 3] = [
         "it loses power with its BMC",
     ),
 ];
-/// The rows that are measured for every failure.
+/// The rows of the README. They and the fast ones are measured for every failure.
 pub(crate) const COMPARED: [&str; 4] = [ETCD, QUORUM, TUNED, REACTOR];
 
 /// The time without an answer.
@@ -52,7 +56,11 @@ pub(crate) fn takeovers(options: &Options, measured: &mut Measured) {
         (ETCD, "etcd", "default"),
         (LEADER_FAILS, "etcd", "heartbeat --lose-etcd-leader"),
         (NO_HEARTBEAT, "etcd", "manual"),
+        (AGED, "etcd", "default --aged 1"),
+        (AGED_AND_BUSY, "etcd", "default --aged 30"),
+        (FAST_ETCD, "etcd", "fast"),
         (QUORUM, "quorum", "default"),
+        (FAST_QUORUM, "quorum", "fast"),
         (UNDER_PACEMAKER, "pacemaker", "tuned"),
         (TUNED, "pacemaker-usual", "tuned"),
         (REACTOR, "reactor", "tuned"),
@@ -68,9 +76,9 @@ pub(crate) fn takeovers(options: &Options, measured: &mut Measured) {
         &FAILURES
     };
     for &(failure, prefix, _) in failures {
-        let rows = rows
-            .iter()
-            .filter(|(row, ..)| prefix.is_empty() || COMPARED.contains(row));
+        let rows = rows.iter().filter(|(row, _, timeouts)| {
+            prefix.is_empty() || COMPARED.contains(row) || *timeouts == "fast"
+        });
         for &(name, engine, timeouts) in rows {
             let (row, drbd9) = (
                 format!("{prefix}{name}"),
@@ -104,6 +112,8 @@ pub(crate) fn false_alarms(options: &Options, measured: &mut Measured) {
     let all = [
         (ETCD, "etcd", "default", options.load),
         (QUORUM, "quorum", "default", options.load),
+        (FAST_ETCD, "etcd", "fast", options.load),
+        (FAST_QUORUM, "quorum", "fast", options.load),
         ("control, with etcd", "etcd", "hasty", short),
         ("control, with quorum", "quorum", "hasty", short),
     ];

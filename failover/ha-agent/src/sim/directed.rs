@@ -287,6 +287,21 @@ fn a_node_with_a_hung_agent_stops_answering_before_its_successor_starts() {
 }
 
 #[test]
+fn the_fast_timing_keeps_containers_on_the_network_without_etcd_or_without_the_link() {
+    let histories: [&[Step]; 3] = [
+        &[(EtcdDown, 0, 20, Some(90))],
+        &[(AllLinksCut, 0, 20, Some(90))],
+        &[(WitnessDown, 0, 10, Some(120)), (Reboot, 1, 20, None)],
+    ];
+    for steps in histories {
+        for world in holds(Cluster::FAST, steps) {
+            let disruptions = (world.counts.starts, world.counts.isolated_ms);
+            assert_eq!(disruptions, (0, 0), "{steps:?}");
+        }
+    }
+}
+
+#[test]
 fn with_client_leases_off_the_service_survives_a_standby_reboot_during_a_witness_outage() {
     let cluster = Cluster {
         etcd_on_nodes: true,

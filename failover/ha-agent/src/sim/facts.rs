@@ -16,7 +16,7 @@ use ha_failover::{Facts, Placement, Resource, journal};
 use serde_json::{from_value, json};
 
 use super::regression::Regression;
-use super::scenario::{CLIENT_LEASE, Cluster, Kind, NODES, Topology};
+use super::scenario::{Cluster, Kind, NODES, Topology};
 use super::world::{At, World};
 use crate::error::Result;
 use crate::host::{LocalState, Modes, Name, Reading, StoreReading, StoreSetup};
@@ -61,7 +61,7 @@ pub(super) fn resource(cluster: &Cluster, store: usize) -> Resource {
         (cluster.heartbeat, "heartbeat = { port = 7700 }\n"),
         (
             cluster.client_lease,
-            &*format!("client_lease = '{CLIENT_LEASE}ms'\n"),
+            &*format!("client_lease = '{}ms'\n", cluster.client_lease_length()),
         ),
         (cluster.failback, "failback = 'when-calm'\n"),
     ] {

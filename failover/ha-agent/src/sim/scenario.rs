@@ -34,7 +34,7 @@ pub(super) struct Cluster {
     pub(super) grace: Millis,
     /// The longest time that DRBD needs to notice a failed link.
     pub(super) detection: Millis,
-    /// See [`CLIENT_LEASE`].
+    /// See [`Cluster::client_lease_length`].
     pub(super) client_lease: bool,
     pub(super) watchdog: bool,
     pub(super) fence_device: bool,
@@ -70,6 +70,22 @@ impl Cluster {
         disk_timeout: 180,
         stall_timeout: 180,
     };
+
+    /// What `enable automatic --timing fast` makes of it.
+    pub(super) const FAST: Cluster = Cluster {
+        lease: 16 * SECOND,
+        grace: 0,
+        ..Cluster::DEFAULT
+    };
+
+    /// The length of the client lease, which is short with the fast timing.
+    pub(super) fn client_lease_length(&self) -> Millis {
+        if self.grace == 0 {
+            3 * SECOND
+        } else {
+            CLIENT_LEASE
+        }
+    }
 
     pub(super) fn uses_etcd(&self) -> bool {
         matches!(self.topology, Topology::EtcdPair | Topology::EtcdTriple)
@@ -335,7 +351,8 @@ impl Scenario {
             stall_timeout,
         };
         let cluster = match below(rng, 10) {
-            0..5 => Cluster::DEFAULT,
+            0..4 => Cluster::DEFAULT,
+            4 => Cluster::FAST,
             5 => Cluster {
                 topology: EtcdPair,
                 client_lease: true,

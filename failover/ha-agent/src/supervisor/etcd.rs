@@ -72,6 +72,9 @@ impl Engine for EtcdEngine {
         );
         self.remove_unproven_clean_nodes(service, drbd);
         self.outdated_nodes = self.outdated_peers(drbd, cx.now);
+        if !self.outdated_nodes.is_empty() {
+            self.peer_seen_outdated_at = cx.now.saturating_sub(reading_age);
+        }
         self.handle_lost_peer(service, cx);
         let is_active_here = service.is_primary
             && !service.is_evicting()

@@ -138,7 +138,8 @@ impl Loader {
     fn session(&mut self, automatic: &Automatic) -> usize {
         fn key(a: &Automatic) -> impl PartialEq + '_ {
             let login = (&a.ca, &a.certificate, &a.key, &a.user, &a.password_file);
-            (&a.endpoints, &a.prefix, a.lease, a.single_witness, login)
+            let times = (a.lease, config::renewal_interval(a));
+            (&a.endpoints, &a.prefix, times, a.single_witness, login)
         }
         let known = self
             .sessions

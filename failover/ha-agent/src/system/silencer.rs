@@ -51,6 +51,9 @@ struct Timer {
     is_gate_set: bool,
     /// A container may have started that is not behind the gate.
     has_new_containers: bool,
+    /// The last search has put all containers behind the gate.
+    are_all_gated: bool,
+    has_socket_search_failed: bool,
     was_isolated: bool,
     /// Each lane can block in the kernel, and must not delay the others.
     kill: Lane,
@@ -69,8 +72,11 @@ enum Step {
 impl Timer {
     fn due_steps(&mut self, now: Duration) -> impl Iterator<Item = Step> + use<> {
         let kill = (self.deadlines.silence).filter(|at| now >= *at && self.kill.begin(now));
-        let needs_gating = (self.deadlines.isolate)
-            .is_some_and(|at| (self.has_new_containers || now >= at) && self.gating.begin(now));
+        // While the peer is connected, only the kernel knows whether the deadline applies.
+        let is_left_to_kernel = self.are_all_gated && self.deadlines.connection.is_some();
+        let needs_gating = self.deadlines.isolate.is_some_and(|at| {
+            (self.has_new_containers || (now >= at && !is_left_to_kernel)) && self.gating.begin(now)
+        });
         self.has_new_containers &= !needs_gating;
         let connection = (self.deadlines.connection)
             .filter(|_| self.sockets.is_none() && self.socket_search.begin(now));
@@ -154,6 +160,8 @@ impl Silencer {
             sockets: None,
             is_gate_set: false,
             has_new_containers: true,
+            are_all_gated: false,
+            has_socket_search_failed: false,
             was_isolated: false,
             kill: Lane::default(),
             gating: Lane::default(),
@@ -237,7 +245,8 @@ impl Run {
                             Duration::ZERO
                         };
                     if is_current {
-                        timer.sockets = sockets;
+                        timer.has_new_containers |= timer.has_socket_search_failed != has_failed;
+                        (timer.sockets, timer.has_socket_search_failed) = (sockets, has_failed);
                         timer.update_gate();
                     }
                 });
@@ -249,19 +258,21 @@ impl Run {
         let mut obstacle = gate_containers(&self.entry.resource)
             .err()
             .map(|e| e.to_string());
-        let (mut overdue, mut is_connected) = (None, false);
+        let (mut overdue, mut is_connected, mut is_gated) = (None, false, false);
         self.update(|timer| {
             if !timer.is_gate_set {
                 obstacle = Some("the kernel does not have the deadline".into());
             }
             overdue = timer.deadlines.isolate.filter(|at| now() >= *at);
-            is_connected = timer.sockets.is_some();
+            is_connected = timer.deadlines.connection.is_some();
+            is_gated = obstacle.is_none() && !timer.has_socket_search_failed;
+            timer.are_all_gated = is_gated;
             timer.was_isolated |= overdue.is_some() && !is_connected;
             if let Some(why) = obstacle.as_ref().filter(|_| overdue.is_none()) {
                 timer.warn_once(format!("{why}, so an isolation would kill the containers"));
             }
         });
-        (self.notify)(Input::Gated(self.name.clone(), obstacle.is_none()));
+        (self.notify)(Input::Gated(self.name.clone(), is_gated));
         match (overdue, obstacle) {
             (Some(deadline), Some(why)) => {
                 self.kill(deadline, &format!("{why}, so it cannot be isolated"));

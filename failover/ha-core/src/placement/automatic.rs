@@ -346,8 +346,8 @@ pub(super) fn check(raw: Spanned<Automatic>, nodes: usize) -> Result<Automatic, 
         }
     }
     // A shorter one would end while a renewal is merely slow.
-    if !automatic.client_lease.is_zero() && automatic.client_lease < Duration::from_secs(6) {
-        return wrong("`client_lease` must be at least 6s, or 0s to turn it off".into());
+    if !automatic.client_lease.is_zero() && automatic.client_lease < Duration::from_secs(3) {
+        return wrong("`client_lease` must be at least 3s, or 0s to turn it off".into());
     }
     if automatic.probe_every < Duration::from_secs(1) {
         return wrong("`probe_every` must be at least 1s".into());

@@ -24,8 +24,8 @@ const IPV6_TUPLE_LENGTH: i32 = 36;
 /// `BPF_F_CURRENT_NETNS`.
 pub(super) const OWN_NAMESPACE: i32 = -1;
 
-/// These take 3 s on a local network. A socket whose owner is blocked in sending stays established for longer.
-const MOST_RETRANSMISSIONS: i32 = 4;
+/// These take 0.6 s on a local network. A socket whose owner is blocked in sending stays established for longer.
+const MOST_RETRANSMISSIONS: i32 = 2;
 
 pub(super) fn entry(deadline: Duration, connections: Option<[Connection; 2]>) -> Entry {
     let mut entry = [0; size_of::<Entry>()];

@@ -28,6 +28,10 @@ pub(super) const BOOT_UNIT: &str = "ha-failover-boot.service";
 const HEARTBEAT_PORT: i64 = 7700;
 /// The key's own default raises false alarms on a saturated node.
 const HEARTBEAT_TIMEOUT: &str = "750ms";
+/// For [`Timing::Fast`], which needs a replication link of its own.
+const FAST_HEARTBEAT_TIMEOUT: &str = "300ms";
+/// The shortest one that outlasts DRBD's detection time.
+const FAST_CLIENT_LEASE: Duration = Duration::from_secs(3);
 /// It outlasts a pause of 4 s, and leaves 3 s of the promised 10 for detection and promotion.
 const CLIENT_LEASE: Duration = Duration::from_secs(7);
 /// The keys of the placement for an existing etcd's credentials, and their files.
@@ -75,7 +79,8 @@ pub struct EnableAutomatic {
     /// Without one, the present one stays, and the certificates that this operation has issued are renewed.
     pub engine: Option<Engine>,
     /// The default is the present one, or else [`Timing::Balanced`]. A change to [`Timing::Relaxed`] removes the
-    /// heartbeat, and a change from it sets one up.
+    /// heartbeat, and a change from it sets one up. [`Timing::Fast`] also replaces DRBD's pings, the heartbeat's
+    /// timeout and both leases, and a change from it restores the default timeout and client lease.
     pub timing: Option<Timing>,
     /// The default is the present one, or else that of the timing, if DRBD's pings allow it.
     pub lease: Option<Duration>,
@@ -297,6 +302,7 @@ impl EnableAutomatic {
             let leases = stores.iter().flat_map(|r| &r.automatic);
             let longest = leases.map(|it| it.lease.as_secs()).max().unwrap_or(0);
             let lease = longer_lease(change.local(), timing)?.map(|it| it.max(longest));
+            let lease = lease.filter(|_| timing != Timing::Fast);
             table.extend(lease.map(|lease| ("lease", format!("{lease}s"))));
         }
         table.extend(
@@ -311,7 +317,8 @@ impl EnableAutomatic {
     }
 
     /// Sets or removes `client_lease`, with the pings that it needs. Call it after the other settings were changed.
-    fn set_client_lease(&self, change: &mut Change<'_>) -> Result<()> {
+    fn set_client_lease(&self, change: &mut Change<'_>, leaves_fast: bool) -> Result<()> {
+        let is_fast = self.timing == Some(Timing::Fast);
         let fits = is_timed_tightly(change.local())?;
         let is_retimed = self.timing.is_some() || self.lease.is_some();
         for resource in change.local().placement()?.resources {
@@ -319,6 +326,10 @@ impl EnableAutomatic {
             let is_set = table.is_some_and(|table| table.contains_key("client_lease"));
             let present = resource.automatic.as_ref().map(|it| it.client_lease);
             let present = present.filter(|it| is_set && (fits || !is_retimed || it.is_zero()));
+            let is_replaced = |it: &Duration| {
+                (is_fast && !it.is_zero()) || (leaves_fast && *it == FAST_CLIENT_LEASE)
+            };
+            let present = present.filter(|it| !is_replaced(it));
             let is_possible = resource.data_nodes().len() == 2
                 && resource.hooks.deactivate.is_none()
                 && (resource.automatic.iter()).all(|it| it.engine_lost != EngineLost::Stop);
@@ -326,16 +337,20 @@ impl EnableAutomatic {
                 .automatic
                 .as_ref()
                 .map_or(Duration::ZERO, |it| it.lease);
-            let range = Duration::from_secs(6)..=lease.saturating_sub(Duration::from_secs(5));
+            let range = FAST_CLIENT_LEASE..=lease.saturating_sub(Duration::from_secs(5));
             if (self.client_lease)
                 .is_some_and(|it| !it.is_zero() && (!is_possible || !range.contains(&it)))
             {
                 return Err(usage(format!("{} cannot have this client lease", resource.name)).remedy(
-                    "give at least 6s, and 5 s less than the lease; it also needs two replicas, the default \
+                    "give at least 3s, and 5 s less than the lease; it also needs two replicas, the default \
                      `engine_lost`, and no `deactivate` hook",
                 ));
             }
-            let default = (fits && is_possible).then_some(CLIENT_LEASE);
+            let default = (fits && is_possible).then_some(if is_fast {
+                FAST_CLIENT_LEASE
+            } else {
+                CLIENT_LEASE
+            });
             let wanted = self.client_lease.or(present).or(default);
             if is_set && wanted == present && present.is_some() {
                 continue;
@@ -439,7 +454,14 @@ impl EnableAutomatic {
         let mut model = model.flatten().unwrap_or_default();
         let relaxes =
             self.timing == Some(Timing::Relaxed) && timing_of(present.as_ref()) != self.timing;
+        let is_fast = self.timing == Some(Timing::Fast);
+        let was_fast = timing_of(present.as_ref()) == Some(Timing::Fast);
+        let leaves_fast = was_fast && self.timing.is_some() && !is_fast;
         let update = |table: &mut dyn TableLike| {
+            if is_fast {
+                table.remove("lease");
+                table.remove("grace");
+            }
             for (key, item) in &settings {
                 if key != "heartbeat" || !table.contains_key(key) {
                     table.insert(key, item.clone());
@@ -447,6 +469,21 @@ impl EnableAutomatic {
             }
             if relaxes {
                 table.remove("heartbeat");
+            }
+            if is_fast {
+                let heartbeat = InlineTable::from_iter([("port", HEARTBEAT_PORT)]);
+                table.entry("heartbeat").or_insert(value(heartbeat));
+            }
+            let heartbeat = table.get_mut("heartbeat").and_then(Item::as_table_like_mut);
+            if let Some(heartbeat) = heartbeat.filter(|_| is_fast || leaves_fast) {
+                let timeout = if is_fast {
+                    FAST_HEARTBEAT_TIMEOUT
+                } else {
+                    HEARTBEAT_TIMEOUT
+                };
+                heartbeat.remove("interval");
+                heartbeat.insert("timeout", value(timeout));
+                heartbeat.fmt();
             }
         };
         update(&mut model);
@@ -462,6 +499,13 @@ impl EnableAutomatic {
                 if !by_quorum {
                     files.set_safe_fencing(resource, drbd9)?;
                 }
+                if is_fast {
+                    files.edit_drbd(&resource.name, |document, head| {
+                        let (fast, net) = (Timing::Fast, [head, "net"]);
+                        document.set(&net, "ping-int", &fast.ping_int().to_string())?;
+                        document.set(&net, "ping-timeout", &fast.ping_timeout().to_string())
+                    })?;
+                }
                 files.edit_resource(&resource.name, |table| {
                     match table.get_mut("automatic").and_then(Item::as_table_like_mut) {
                         Some(own) if is_automatic => update(own),
@@ -475,7 +519,7 @@ impl EnableAutomatic {
             })?;
         }
         if !by_quorum {
-            self.set_client_lease(&mut change)?;
+            self.set_client_lease(&mut change, leaves_fast)?;
         } else if self.client_lease.is_some() {
             return Err(usage("a client lease needs etcd").remedy("omit --client-lease"));
         }

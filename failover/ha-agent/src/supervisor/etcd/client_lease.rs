@@ -16,8 +16,13 @@ use super::state::{EtcdEngine, ServicePhase};
 use crate::supervisor::node::{Context, EtcdRequester, MAX_READING_INTERVAL};
 use crate::supervisor::service::Service;
 
-/// How long before the end of the client lease the containers leave the network.
+/// How long before the end of the client lease the containers leave the network: this, or a sixth of
+/// a shorter lease.
 const ISOLATION_LEAD_TIME: Duration = Duration::from_secs(1);
+
+fn time_on_network(client_lease: Duration) -> Duration {
+    client_lease - ISOLATION_LEAD_TIME.min(client_lease / 6)
+}
 
 /// After an outage of etcd, a standby delays its takeover by at most this time, so that the owner
 /// can renew its lease first. Both nodes reach etcd again within this time of each other.
@@ -63,11 +68,18 @@ impl EtcdEngine {
     /// a healthy service.
     pub(super) fn offered_client_lease(&self, service: &Service) -> Option<Duration> {
         let (client_lease, timing) = (service.automatic_settings().client_lease, &self.timing);
-        // The client lease must be long enough for the DRBD connection alone to renew it while etcd
-        // is down, and must end early enough to leave time for a stop within the etcd lease.
+        // The DRBD connection alone must keep the containers on the network while etcd is down. The
+        // kernel does that if it can, and otherwise the agent needs time for its readings.
+        let detection_time = timing.notices_loss?;
+        let outlasts_detection = detection_time <= time_on_network(client_lease);
+        let client_lease = if service.is_gated {
+            client_lease
+        } else {
+            client_lease.max(detection_time + 2 * MAX_READING_INTERVAL + ISOLATION_LEAD_TIME)
+        };
+        // The client lease must also end early enough to leave time for a stop within the etcd lease.
         let client_lease_fits_timing =
-            timing.notices_loss? + 2 * MAX_READING_INTERVAL + ISOLATION_LEAD_TIME <= client_lease
-                && client_lease + timing.stop + timing.margin <= timing.lease;
+            outlasts_detection && client_lease + timing.stop + timing.margin <= timing.lease;
         // The client lease promises that this node stops answering clients. A store with a
         // `deactivate` hook offers none, because the hook controls something outside the
         // containers, which isolating the containers would leave on the network.
@@ -88,7 +100,7 @@ impl EtcdEngine {
             tracing::warn!(
                 resource = %service.name,
                 "`client_lease` has no effect: it needs two replicas, no `deactivate` hook, the default `engine_lost`, \
-                 3 s more than DRBD's detection time, and 5 s less than `lease`"
+                 a fifth more than DRBD's detection time, and 5 s less than `lease`"
             );
         }
         offered_lease
@@ -108,10 +120,8 @@ impl EtcdEngine {
             .into_iter()
             .chain(published_lease)
             .min()?;
-        Some(
-            self.state_machine.as_ref()?.renewed()
-                + shortest_client_lease.saturating_sub(ISOLATION_LEAD_TIME),
-        )
+        let renewed_at = self.state_machine.as_ref()?.renewed();
+        Some(renewed_at.max(self.peer_seen_outdated_at) + time_on_network(shortest_client_lease))
     }
 
     /// Tells the state machine about this node's client lease and the peer's. Call this method

@@ -89,7 +89,8 @@ impl EtcdEngine {
             && self.stop_urgency == StopUrgency::None
             && !(self.is_draining || service.containers_killed)
             && !(service.forced_recovery_active || service.is_evicting());
-        self.is_isolated = isolate_at.is_some_and(|at| now >= at);
+        let connection_keeps_gate_open = is_connected && service.is_gated;
+        self.is_isolated = isolate_at.is_some_and(|at| now >= at) && !connection_keeps_gate_open;
         let [isolation_is_enforced, _] = service.isolation_and_kill_are_enforced();
         service.status.isolated = self.is_isolated && isolation_is_enforced;
         let service_keeps_running =

@@ -122,6 +122,9 @@ pub(crate) struct EtcdEngine {
     /// The disconnected peers that cannot take over, because DRBD has marked them Outdated: see
     /// [`Agent::set_outdated`].
     pub(super) outdated_nodes: Nodes,
+    /// When `outdated_nodes` last had a peer. That peer must connect again before it can take over,
+    /// and counts the client lease from then.
+    pub(super) peer_seen_outdated_at: Duration,
     /// The disconnected peers that DRBD shows as Outdated, and since when.
     pub(super) peers_marked_outdated_since: (Nodes, Duration),
     /// The client lease has ended, so the containers are off the network.
@@ -246,6 +249,7 @@ impl EtcdEngine {
             excess_reading_age: Duration::ZERO,
             all_peers_connected_at: Duration::ZERO,
             outdated_nodes: Nodes::NONE,
+            peer_seen_outdated_at: Duration::ZERO,
             peers_marked_outdated_since: (Nodes::NONE, Duration::ZERO),
             is_isolated: false,
             ignores_client_lease: false,
