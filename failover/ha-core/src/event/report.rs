@@ -24,6 +24,8 @@ pub struct Report {
     pub took: Duration,
     /// The downtime; `None` if no step caused any.
     pub gap: Option<Duration>,
+    /// The service was down before the operation, or stays down after it. `gap` leaves that time out.
+    pub gap_is_partial: bool,
     /// The epoch in which this node owns the store, if the operation has
     /// recorded one.
     pub epoch: Option<u64>,
@@ -41,6 +43,7 @@ impl Report {
             outcome,
             took,
             gap: None,
+            gap_is_partial: false,
             epoch: None,
             advice: None,
             peer: None,
@@ -120,7 +123,11 @@ impl fmt::Display for Report {
                 write!(f, "done in {}", human::duration(self.took))?;
                 let gap = self.gap.filter(|gap| !gap.is_zero());
                 gap.map_or(Ok(()), |gap| {
-                    write!(f, ", downtime {}", human::duration(gap))
+                    write!(f, ", downtime {}", human::duration(gap))?;
+                    match self.gap_is_partial {
+                        true => f.write_str(" (without the time before or after these steps)"),
+                        false => Ok(()),
+                    }
                 })
             }
             // The reasons were reported by an event of their own.

@@ -106,7 +106,7 @@ impl Coordinator<'_> {
         if active {
             // It includes the target's part, which that node has timed by its own clock.
             let observed = progress.gap.map(|(from, to)| to.saturating_sub(from));
-            report.gap = observed.max(report.gap);
+            (report.gap, report.gap_is_partial) = (observed.max(report.gap), observed.is_none());
         } else if let (Some(from), Some(Outcome::Done), false) =
             (from, progress.source_outcome, lost)
         {

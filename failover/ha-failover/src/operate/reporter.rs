@@ -43,6 +43,8 @@ pub(super) struct Reporter<'a> {
     /// How many steps run.
     running_steps: usize,
     gap: Option<(u64, u64)>,
+    /// The plan stops the containers and starts them again.
+    spans_whole_gap: bool,
     /// When the last step ended.
     last_step_ms: u64,
     epoch: Option<u64>,
@@ -62,6 +64,7 @@ impl<'a> Reporter<'a> {
             deadlines: [Vec::new(), Vec::new()],
             running_steps: 0,
             gap: None,
+            spans_whole_gap: false,
             last_step_ms: 0,
             epoch: None,
             spans: Spans::new(resource, &cluster.name),
@@ -102,6 +105,14 @@ impl<'a> Reporter<'a> {
 
     pub(super) fn planned(&mut self, plan: &Plan) {
         self.track(plan);
+        let mut actions = plan.steps().iter().map(|step| &step.action);
+        self.spans_whole_gap = !plan.stops().is_empty()
+            && actions.any(|action| {
+                matches!(
+                    action,
+                    ha_core::model::action::Action::StartContainer { .. }
+                )
+            });
         self.emit(EventKind::Planned(Box::new(plan.clone())));
     }
 
@@ -189,6 +200,7 @@ impl<'a> Reporter<'a> {
     pub(super) fn finish(&self, mut report: Report) -> Report {
         let gap = self.gap.map(|(from, to)| to.saturating_sub(from));
         report.gap = gap.map(Duration::from_millis).or(report.gap);
+        report.gap_is_partial |= gap.is_some() && !self.spans_whole_gap;
         // Steps are timed by their node's clock, which in the simulator runs ahead of this one.
         let steps = Duration::from_millis(self.last_step_ms).max(report.gap.unwrap_or_default());
         report.took = self.started.elapsed().max(steps);

@@ -64,7 +64,10 @@ pub(super) fn ended(
     );
     let result = match (operation.outcome.as_deref(), downtime_ms(store, operation)) {
         (Some("done"), Some(ms)) => {
-            format!("and answers again after {} of downtime", human::millis(ms))
+            format!(
+                "and answers again after {} of downtime, plus any time until the failure was noticed and acted on",
+                human::millis(ms)
+            )
         }
         (Some("done"), None) => "and answers again".to_owned(),
         _ => "but not every container has started".to_owned(),

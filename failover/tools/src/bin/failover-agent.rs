@@ -230,7 +230,9 @@ fn render(status: ResourceStatus) -> String {
         .map(|left| format!("{} left", human::seconds(left)));
     let downtime = status.last_failover.map(|times| {
         let [total, start] = [times.downtime_ms, times.start_ms].map(human::millis);
-        format!("{total} of downtime, including {start} to start")
+        format!(
+            "{total} of downtime since a peer was last shown as active, including {start} to start"
+        )
     });
     let mode = status
         .disarmed

@@ -47,7 +47,7 @@ impl DowntimeTimer {
         let downtime_and_start_time =
             [downtime_began_at, self.start_began_at].map(|at| now.saturating_sub(at));
         let [downtime, start_time] = downtime_and_start_time.map(|time| time.as_secs_f32());
-        tracing::info!(resource = %status.resource, "downtime {downtime:.1} s, including {start_time:.1} s to start");
+        tracing::info!(resource = %status.resource, "downtime {downtime:.1} s since a peer was last shown as active, including {start_time:.1} s to start");
         let mut failover_times = FailoverTimes::default();
         [failover_times.downtime_ms, failover_times.start_ms] =
             downtime_and_start_time.map(|time| time.as_millis().try_into().unwrap_or(u64::MAX));

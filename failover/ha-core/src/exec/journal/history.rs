@@ -182,7 +182,7 @@ impl fmt::Display for HistoryEntry {
             write!(f, " in {}", human::millis(ms))?;
         }
         if let Some(gap) = self.gap_ms {
-            write!(f, ", downtime {}", human::millis(gap))?;
+            write!(f, ", downtime {} within it", human::millis(gap))?;
         }
         if let Some(reason) = &self.reason {
             write!(f, "\n    requested by {reason}")?;
