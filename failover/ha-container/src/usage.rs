@@ -199,7 +199,7 @@ impl Usage {
         IdMap::of(self.values("lxc.idmap")).unwrap_or_default()
     }
 
-    /// Whether the container has a user namespace in which nobody is the host's root.
+    /// Whether the container has a user namespace of its own, in which nobody is the host's root.
     #[must_use]
     pub fn is_unprivileged(&self) -> bool {
         let spares_root = |range: &OsStr| {
@@ -208,7 +208,16 @@ impl Usage {
             // liblxc also reads octal and hexadecimal numbers, which begin with a zero.
             first_outside.is_some_and(|id| id.starts_with(|it| matches!(it, '1'..='9')))
         };
-        !self.id_map().is_empty() && self.values("lxc.idmap").all(spares_root)
+        let names_user = |list: &OsStr| {
+            list.to_string_lossy()
+                .split_whitespace()
+                .any(|it| it == "user")
+        };
+        let cloned = Vec::from_iter(self.values("lxc.namespace.clone"));
+        let has_own_namespace = !self.values("lxc.namespace.keep").any(names_user)
+            && self.value("lxc.namespace.share.user").is_none()
+            && (cloned.is_empty() || cloned.into_iter().any(names_user));
+        has_own_namespace && !self.id_map().is_empty() && self.values("lxc.idmap").all(spares_root)
     }
 
     /// The lines of the fstab and the mount entries, in the order in which liblxc mounts them.

@@ -62,8 +62,8 @@ impl CreateContainer {
             findings.push(Finding::error(
                 Code::ContainerConfig,
                 "--config",
-                "it clears `lxc.idmap` or maps the host's root, which makes the container privileged",
-                "give a map in decimal numbers without the host's ID 0, or add --privileged",
+                "it gives up the user namespace or maps the host's root, which makes the container privileged",
+                "keep that namespace, with an `lxc.idmap` in decimal numbers and without the host's ID 0, or add --privileged",
             ));
         }
         inspection.findings.extend(findings);
