@@ -20,7 +20,7 @@ use node_ops::files;
 pub use self::conf_handlers::ANSWER;
 pub use self::hooks::INSIDE_HANDLER;
 pub(crate) use self::process::is_invoked;
-pub use self::process::{CHECK_MOUNTS, CONFIRM, SCRUB, THAW, spawn};
+pub use self::process::{CHECK_MOUNTS, CONFIRM, GATE, SCRUB, THAW, spawn};
 use crate::confirmation::{self, Look};
 use crate::control::agent::{FenceDecision, FencePeerHandler};
 use crate::control::cluster::Cluster;

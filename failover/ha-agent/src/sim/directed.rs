@@ -302,6 +302,26 @@ fn the_fast_timing_keeps_containers_on_the_network_without_etcd_or_without_the_l
 }
 
 #[test]
+fn a_stopped_agent_leaves_neither_a_promise_nor_a_deadline_behind() {
+    let fenced_before_the_failover: &[Step] = &[
+        (AgentStopped, 1, 20, Some(30)),
+        (AgentStopped, 0, 25, Some(120)),
+        (AllLinksCut, 0, 34, Some(120)),
+    ];
+    for world in holds(Cluster::FAST, fenced_before_the_failover) {
+        assert_eq!(world.counts.fenced, 1);
+    }
+    let stays_on_the_network: &[Step] = &[
+        (EtcdDown, 0, 20, Some(50)),
+        (AgentStopped, 0, 26, Some(70)),
+        (Reboot, 1, 60, None),
+    ];
+    for world in holds(Cluster::FAST, stays_on_the_network) {
+        assert!(world.counts.isolated_ms < SECOND);
+    }
+}
+
+#[test]
 fn with_client_leases_off_the_service_survives_a_standby_reboot_during_a_witness_outage() {
     let cluster = Cluster {
         etcd_on_nodes: true,

@@ -198,7 +198,10 @@ impl World {
             self.log(node, format_args!("agent exits: {reason:?}"));
             let now = self.clock(node);
             for at in self.stores_on(node) {
-                self[at].volatile.gate.take_if(|(until, _)| now < *until);
+                self[at]
+                    .volatile
+                    .gate
+                    .take_if(|(until, connection)| connection.is_some() || now < *until);
             }
             self.machines[node].watchdog.agent_exits();
             self.end_process(node);

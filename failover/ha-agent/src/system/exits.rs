@@ -61,7 +61,7 @@ impl Exits {
     pub(super) fn watch(&self, resource: &Resource, container: &str) -> Option<()> {
         let opened = open(resource, container)?;
         let init = opened.init_pidfd().ok()??;
-        silence::adopt(resource, &opened);
+        silence::remember(opened.init_pid().ok()??);
         let interfaces = Interface::all_of(&opened);
         let event = EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLONESHOT, token(&init));
         let mut watched = locked(&self.watched);

@@ -201,10 +201,16 @@ impl Silencer {
         }
     }
 
-    /// Opens the gates for good, because the agent exits in order. Containers that are due to be isolated stay so.
+    /// Opens the gates for good, because the agent exits in order. Containers that are isolated stay so.
     pub(super) fn close(self) {
         for timer in locked(&self.timers).values_mut() {
-            if timer.deadlines.isolate.take_if(|at| now() < *at).is_some() {
+            let is_connected = timer.deadlines.connection.is_some();
+            if (timer
+                .deadlines
+                .isolate
+                .take_if(|at| is_connected || now() < *at))
+            .is_some()
+            {
                 timer.update_gate();
             }
         }

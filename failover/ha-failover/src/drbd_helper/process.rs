@@ -16,8 +16,9 @@ use ha_core::exit::{self, fence_peer};
 pub use ha_node::node::THAW;
 pub use ha_node::node::confirmation::CONFIRM;
 use ha_node::node::confirmation::{DETACHED, spawn_detached};
-use ha_node::node::containers::mount_guard;
+pub use ha_node::node::containers::gate_hook::GATE;
 pub use ha_node::node::containers::mount_guard::CHECK_MOUNTS;
+use ha_node::node::containers::{gate_hook, mount_guard};
 
 /// The option with which the helper calls itself for [`Helper::scrub_suspected`].
 pub const SCRUB: &str = "--scrub";
@@ -72,6 +73,10 @@ impl Helper<'_> {
             let thawed = ha_backup::run_thaw_helper(io::stdin(), io::stdout(), &mut ());
             let thawed = thawed.inspect_err(|why| log(&format!("{why:#}")));
             return thawed.map_or(exit::ERROR, |()| exit::DONE);
+        }
+        if event == GATE {
+            gate_hook::run(&object.to_string_lossy());
+            return exit::DONE;
         }
         if event == CHECK_MOUNTS {
             let checked = mount_guard::check(object.as_ref(), &Vec::from_iter(arguments));

@@ -4,7 +4,9 @@ mod addresses;
 mod console;
 mod create;
 mod delete;
+pub mod gate_hook;
 mod health;
+mod helper_hook;
 pub mod mount_guard;
 mod quotas;
 mod shells;
@@ -297,6 +299,7 @@ impl Operation<'_> {
         let mut options = StartOptions::new();
         if let Some(usage) = &usage {
             options = mount_guard::guard(name, usage, &self.node.helper)?;
+            options = gate_hook::add(self.resource, usage, &self.node.helper, options)?;
             self.node.require_free_addresses(name, usage)?;
             options = parent_cgroup::join(usage, options);
         }
@@ -344,7 +347,6 @@ impl Operation<'_> {
                 )))
             }
             Ok(Outcome::Done(())) => {
-                super::silence::adopt(self.resource, &container);
                 // A rollback has no announce step, and neither has the resumption of an operation that is killed here.
                 let announced = container.announce(&[]);
                 let problem = announced.err().map(|e| format!("; {}", chain(&e)));

@@ -28,7 +28,7 @@ use ha_core::error::chain;
 use ha_core::placement::Resource;
 pub(crate) use isolation::is_gate_closed;
 pub use isolation::{
-    PeerSockets, adopt, announce_containers, gate_containers, open_gate, set_gate,
+    PeerSockets, announce_containers, gate_containers, gate_starting_container, open_gate, set_gate,
 };
 pub use resident::stay_resident;
 pub use timer::Timer;
@@ -90,6 +90,11 @@ pub fn silence(resource: &Resource, wait: Duration) -> Silenced {
     let remaining = found.into_iter().filter(Container::exists);
     result.remaining = remaining.map(|container| container.name).collect();
     result
+}
+
+/// Notes where the container with this init comes from, so that [`silence`] finds it without reading the store.
+pub fn remember(init: u32) {
+    origins::look_up(init);
 }
 
 /// Kills the hooks for which starts of this store's containers are waiting, so that those starts fail.

@@ -10,7 +10,7 @@ use std::ffi::OsStr;
 use std::io::Write;
 use std::process::ExitCode;
 
-use ha_failover::drbd_helper::{CHECK_MOUNTS, CONFIRM, SCRUB, THAW};
+use ha_failover::drbd_helper::{CHECK_MOUNTS, CONFIRM, GATE, SCRUB, THAW};
 use node_ops::shown_lines;
 use tools::drbd_helper::INSTALLED;
 use tools::exit;
@@ -99,7 +99,7 @@ fn usage(event: Option<&OsStr>) -> Option<u8> {
 fn main() -> ExitCode {
     let event = std::env::args_os().nth(1);
     let is_internal = event.as_ref().is_some_and(|option| {
-        [CHECK_MOUNTS, CONFIRM, SCRUB, THAW]
+        [CHECK_MOUNTS, CONFIRM, GATE, SCRUB, THAW]
             .iter()
             .any(|it| option == it)
     });

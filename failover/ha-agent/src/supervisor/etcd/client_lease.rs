@@ -89,7 +89,7 @@ impl EtcdEngine {
     }
 
     /// Returns [`Self::offered_client_lease`], and logs a warning whenever a configured client
-    /// lease becomes unusable.
+    /// lease becomes unusable. An agent that exits withdraws its lease.
     pub(super) fn client_lease_to_publish(&mut self, service: &Service) -> Option<Duration> {
         let offered_lease = self.offered_client_lease(service);
         let configured_lease_is_unusable =
@@ -103,7 +103,8 @@ impl EtcdEngine {
                  a fifth more than DRBD's detection time, and 5 s less than `lease`"
             );
         }
-        offered_lease
+        // An exiting agent opens the gate, unless that is closed already.
+        offered_lease.filter(|_| !service.agent_is_exiting || self.is_isolated)
     }
 
     fn published_client_lease(&self, node: &str) -> Option<Duration> {

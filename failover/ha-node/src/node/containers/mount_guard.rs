@@ -4,14 +4,13 @@
 //! keeps in memory with the rest of the configuration.
 
 use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
 use ha_container::{Usage, planted_links};
 use lxc_rs::StartOptions;
 use node_ops::shown;
 
-use crate::node::confirmation::DETACHED;
+use super::helper_hook;
 use crate::node::step::{Performed, failed};
 use ha_core::error::chain;
 
@@ -19,8 +18,6 @@ use ha_core::error::chain;
 pub const CHECK_MOUNTS: &str = "--check-mounts";
 /// liblxc's common configuration mounts from these, and only /dev/shm can have links of a container.
 const KERNEL: [&str; 3] = ["/dev", "/proc", "/sys"];
-/// The container may outlive the helper's package.
-const RUN_IF_INSTALLED: &str = r#"[ ! -x "$0" ] || exec "$0" "$@""#;
 
 /// Checks the container's mounts, and returns the options that have them checked after each reboot.
 pub(super) fn guard(container: &str, usage: &Usage, helper: &Path) -> Performed<StartOptions> {
@@ -37,17 +34,10 @@ pub(super) fn guard(container: &str, usage: &Usage, helper: &Path) -> Performed<
     if sources.iter().all(is_the_kernels) {
         return Ok(StartOptions::new());
     }
-    let detached = format!("{DETACHED}=1");
-    let shell = ["env", &detached, "/bin/sh", "-c", RUN_IF_INSTALLED].map(OsStr::new);
-    let call = [
-        helper.as_os_str(),
-        CHECK_MOUNTS.as_ref(),
-        usage.home().as_ref(),
-    ];
-    let words = shell.into_iter().chain(call).chain(sources);
-    let hook = shlex::bytes::try_join(words.map(OsStr::as_bytes));
+    let call = [CHECK_MOUNTS.as_ref(), usage.home().as_ref()];
+    let hook = helper_hook::command(helper, call.into_iter().chain(sources));
     let hook = hook.map_err(|error| refusal(format!("the path of a mount is invalid: {error}")))?;
-    Ok(StartOptions::new().config("lxc.hook.pre-start", OsString::from_vec(hook)))
+    Ok(StartOptions::new().config("lxc.hook.pre-start", hook))
 }
 
 /// The hook's check. `arguments` are the sources of the mounts, and the words that liblxc appends.

@@ -9,7 +9,6 @@ use node_ops::gate::Gates;
 use node_ops::tcp::{self, Connection};
 
 use super::find::{self, Search};
-use super::origins;
 use crate::node::Node;
 use crate::node::holders::namespace;
 use ha_core::error::{Error, ErrorKind, Result, chain};
@@ -104,24 +103,13 @@ pub fn gate_containers(resource: &Resource) -> Result<()> {
     result
 }
 
-/// Prepares for an emergency with a container that has started: notes where it comes from, and puts it behind the store's
-/// gate. The agent's [`gate_containers`] reports a failure of that.
-pub fn adopt(resource: &Resource, container: &Container) {
-    let Ok(Some(init)) = container.init_pid() else {
-        return;
-    };
-    origins::look_up(init);
-    let has_client_lease = (resource.automatic.iter()).any(|it| !it.client_lease.is_zero());
-    let has_own_network = || {
-        let shared = container.config_item("lxc.namespace.share.net");
-        shared.is_ok_and(|it| it.is_none_or(|value| value.is_empty()))
-            && namespace(init, "net") != namespace(std::process::id(), "net")
-    };
-    if has_client_lease
+/// Puts the container with this init behind the gate of `store`, if an agent has made one. The agent's
+/// [`gate_containers`] reports a failure.
+pub fn gate_starting_container(store: &str, init: u32) {
+    if namespace(init, "net") != namespace(std::process::id(), "net")
         && let Some(gates) = existing_gates()
-        && has_own_network()
     {
-        let _ = gates.attach(fnv1a(&resource.name), init);
+        let _ = gates.attach(fnv1a(store), init);
     }
 }
 
