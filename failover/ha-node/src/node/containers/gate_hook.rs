@@ -11,6 +11,7 @@ use super::helper_hook;
 use crate::node::silence::gate_starting_container;
 use crate::node::step::{Performed, failed};
 use ha_core::placement::Resource;
+use ha_core::{runtime, stored};
 
 /// The option with which the hook calls the helper for [`run`].
 pub const GATE: &str = "--gate";
@@ -21,12 +22,13 @@ pub(super) fn add(
     helper: &Path,
     options: StartOptions,
 ) -> Performed<StartOptions> {
-    let has_client_lease = (resource.automatic.iter()).any(|it| !it.client_lease.is_zero());
     // A shared network may belong to another store.
-    if !has_client_lease || usage.value("lxc.namespace.share.net").is_some() {
+    if usage.value("lxc.namespace.share.net").is_some() {
         return Ok(options);
     }
-    let hook = helper_hook::command(helper, [GATE, &resource.name].map(OsStr::new));
+    // Automatic failover may be enabled while the container runs.
+    let agent = runtime::resolve(stored::AGENT_SOCKET.name);
+    let hook = helper_hook::command(helper, &agent, [GATE, &resource.name].map(OsStr::new));
     let hook = hook.map_err(|error| failed(format!("the helper's path is invalid: {error}")))?;
     Ok(options.config("lxc.hook.start-host", hook))
 }

@@ -6,18 +6,18 @@ use std::path::Path;
 
 use crate::node::confirmation::DETACHED;
 
-/// The container may outlive the helper's package.
-const RUN_IF_INSTALLED: &str = r#"[ ! -x "$0" ] || exec "$0" "$@""#;
-
-/// The value of an `lxc.hook` key.
+/// The value of an `lxc.hook` key, which calls the helper if `precondition` exists at that time. The container may
+/// outlive the helper's package.
 pub(super) fn command<'a>(
     helper: &'a Path,
+    precondition: &'a Path,
     arguments: impl IntoIterator<Item = &'a OsStr>,
 ) -> Result<OsString, shlex::QuoteError> {
-    let detached = format!("{DETACHED}=1");
-    let mut words =
-        Vec::from(["env", &detached, "/bin/sh", "-c", RUN_IF_INSTALLED].map(str::as_bytes));
-    words.push(helper.as_os_str().as_bytes());
+    let script = format!(
+        r#"[ -x "$0" ] && [ -e "$1" ] || exit 0; shift; export {DETACHED}=1; exec "$0" "$@""#
+    );
+    let mut words = Vec::from(["/bin/sh", "-c", &script].map(str::as_bytes));
+    words.extend([helper, precondition].map(|path| path.as_os_str().as_bytes()));
     for argument in arguments {
         words.push(argument.as_bytes());
     }

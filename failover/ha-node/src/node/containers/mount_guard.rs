@@ -35,7 +35,7 @@ pub(super) fn guard(container: &str, usage: &Usage, helper: &Path) -> Performed<
         return Ok(StartOptions::new());
     }
     let call = [CHECK_MOUNTS.as_ref(), usage.home().as_ref()];
-    let hook = helper_hook::command(helper, call.into_iter().chain(sources));
+    let hook = helper_hook::command(helper, Path::new("/"), call.into_iter().chain(sources));
     let hook = hook.map_err(|error| refusal(format!("the path of a mount is invalid: {error}")))?;
     Ok(StartOptions::new().config("lxc.hook.pre-start", hook))
 }
