@@ -61,8 +61,8 @@ impl CreateContainer {
         if self.unprivileged && inspection.is_privileged {
             findings.push(Finding::error(
                 Code::ContainerConfig,
-                "--config",
-                "it gives up the user namespace or maps the host's root, which makes the container privileged",
+                &self.name,
+                "--config or /etc/lxc/default.conf gives up the user namespace or maps the host's root, which makes it privileged",
                 "keep that namespace, with an `lxc.idmap` in decimal numbers and without the host's ID 0, or add --privileged",
             ));
         }

@@ -227,8 +227,8 @@ fn assemble(
 ) -> Result<()> {
     let lxcpath = LxcPath::new(staging.path()).context(what)?;
     let planned = config::generate(new, ConfigFile::default())?;
-    let map = Usage::of(&staging.path().join(&new.name), &planned).id_map();
-    let filled = fill(&lxcpath, new, archive, &map).context(what)?;
+    let planned = Usage::of(&staging.path().join(&new.name), &planned);
+    let filled = fill(&lxcpath, new, archive, &planned.id_map()).context(what)?;
     let home = staging.dir(&new.name).context(what)?;
     let (file, rootfs) = (
         home.path().join("config"),
@@ -239,8 +239,12 @@ fn assemble(
     config.write(&file).context(what)?;
     // Makes liblxc validate the settings.
     Container::open(&lxcpath, new.name.as_str()).context(what)?;
-    // The mounts that a template adds are known only now.
+    // The settings that a template adds are known only now.
     let usage = Usage::of(home.path(), &config);
+    if planned.is_unprivileged() && !usage.is_unprivileged() {
+        let why = format!("{what}: the template gives up the user namespace");
+        return Err(failed(why).remedy("use another template, or add --privileged"));
+    }
     let outside = mounts_outside_store(&new.name, usage.mounts(), &resource.mount, resource);
     if let Some(finding) = outside.into_iter().next() {
         return Err(failed(format!("{what}: {}", finding.evidence)).remedy(finding.remedy));
