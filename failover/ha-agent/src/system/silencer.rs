@@ -1,5 +1,5 @@
-//! Enforces a store's deadlines even if the supervisor has stalled: hands that of the isolation to the kernel, and kills
-//! the containers at the other one.
+//! Enforces a store's deadlines even if the supervisor has stalled: hands the isolation deadline to the kernel, and kills
+//! the containers at the silence deadline.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
